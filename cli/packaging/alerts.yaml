@@ -106,6 +106,17 @@ groups:
         annotations:
           summary: The backup cannot be written, read or pruned. `cairnlog status` has the reason.
           page: run/backup.md#check-a-backup
+      - alert: CairnlogColdDamaged
+        expr: cairnlog_problem{kind="cold_damaged"} == 1
+        annotations:
+          summary: The only copy of cold records is damaged. Restore its objects while the bucket has their versions.
+          page: reference/status.md#tiering
+      - alert: CairnlogDiskFills
+        expr: cairnlog_problem{kind="disk_fills"} == 1
+        for: 5m
+        annotations:
+          summary: Tiering stands still, and the disk fills within a day. `cairnlog status` has the time and the reason.
+          page: reference/status.md#tiering
       - alert: CairnlogExpiryPaused
         expr: cairnlog_stream_expiry_paused == 1
         annotations:
@@ -132,7 +143,7 @@ groups:
           page: run/emergencies.md#a-transaction-is-stuck
       # All kinds of problems that need an operator and have no rule of their own.
       - alert: CairnlogProblem
-        expr: cairnlog_problem{kind!~"not_ready|refuses|replaced|split_brain|foreign|degraded|damaged|backup_fails|expiry_paused|certificate|deletion_held_back|disk_low|fragile|backup_old|transaction_stuck|cleaning_behind"} == 1
+        expr: cairnlog_problem{kind!~"not_ready|refuses|replaced|split_brain|foreign|degraded|damaged|backup_fails|expiry_paused|certificate|deletion_held_back|disk_low|fragile|backup_old|transaction_stuck|cleaning_behind|cold_damaged|disk_fills"} == 1
         for: 15m
         annotations:
           summary: A problem of the kind {{ $labels.kind }} persists. `cairnlog status` has the reason.

@@ -22,12 +22,12 @@ const OWNERS: &str = "read_state health space packing_queue segment_pool rate_li
 /// Modules of a folder, lowest first: a module imports only from those before it. A reader who
 /// follows a record from `Log::append` to the disk goes down the engine's list once.
 const ENGINE: &str = "setters clock_jumps sync stats disk config segment_lengths
-    error events jobs directory wal record segment checkpoint epoch_history recovery log read
+    error events jobs directory wal record cold segment checkpoint epoch_history recovery log read
     consumer state_log replica streams offline engine_error raft_log sim";
 const CLIENT: &str = "boxed text_file wire transport status client";
 const DATADIR: &str =
     "wall_clock storage_error checked_file cluster_state lineage_file producers dates_ahead
-    majority_wait expiry_pause lineage";
+    majority_wait expiry_pause tiering lineage";
 const SERVER: &str = "ticks coordination events driver admission tables traffic survival node
     server frontend sim";
 const STREAMS: &str =

@@ -161,7 +161,7 @@ fn kind_of_read(error: &ReadError) -> ErrorKind {
             ErrorKind::InvalidData
         }
         ReadError::Io(failure) => kind_of_failure(failure),
-        ReadError::Poisoned(_) => ErrorKind::Other,
+        ReadError::Poisoned(_) | ReadError::Cold(_) => ErrorKind::Other,
     }
 }
 

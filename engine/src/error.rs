@@ -1,6 +1,7 @@
 //! One error type for each kind of operation. Each variant says what the caller should do next. Bad
 //! bytes from disks and users become errors, never panics.
 
+mod cold;
 mod recovery_report;
 
 use std::error::Error;
@@ -9,6 +10,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+pub use self::cold::ColdError;
 use crate::config::ConfigError;
 use crate::disk::{is_medium_error, is_process_error};
 use crate::format::file_name;
@@ -375,6 +377,9 @@ pub enum ReadError {
         /// The removed records, starting with the requested one. More may follow.
         range: LsnRange,
     },
+    /// The log is tiered, and only its backup has these records. Read them again later.
+    #[error(transparent)]
+    Cold(#[from] ColdError),
     /// A segment file is missing.
     #[error("the file of segment {segment}, with the records from LSN {lsn} on, is missing")]
     Missing {

@@ -85,6 +85,7 @@
 // hook and its imports would clutter the core. The default build still reports unused code.
 #![cfg_attr(not(feature = "streams"), allow(dead_code, unused_imports))]
 
+pub mod cold;
 pub mod disk;
 pub mod offline;
 #[cfg(any(feature = "openraft", feature = "openraft-0-10"))]

@@ -24,6 +24,7 @@ pub fn check(bytes: &[u8]) {
     for (end, digest) in file.objects() {
         let Some(contents) = file.get(end, digest) else { continue };
         let _ = (contents.is_all_alive(&live), contents.live_bytes_min(&live));
+        let _ = (contents.sequences_of(stream_id), contents.memory_bytes());
         let mut other = IndexFile::default();
         if other.insert(end, digest, &contents) {
             assert_eq!(other.get(end, digest), Some(contents), "BI2");

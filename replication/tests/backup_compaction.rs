@@ -17,6 +17,8 @@ mod pruning;
 mod quota;
 mod restoring;
 mod surveying;
+mod tiered;
+mod tiering;
 mod tight;
 
 use std::collections::BTreeMap;

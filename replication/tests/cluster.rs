@@ -23,7 +23,7 @@ mod seeds;
 
 use cairnlog_server::sim::{
     AppendReport, Broken, CompactionReport, KeysReport, LossReport, Recovery, Report,
-    RetentionReport, SpaceReport, TransactionsReport, World,
+    RetentionReport, SpaceReport, TieringReport, TransactionsReport, World,
 };
 use seeds::{run_all, variable};
 
@@ -174,6 +174,36 @@ fn compaction_loses_no_live_record() {
     ];
     for (case, count) in rare_cases {
         assert!(count >= seeds.div_ceil(50), "{seeds} clusters had only {count} {case}");
+    }
+}
+
+fn run_with_tiering(seed: u64) -> Result<TieringReport, Broken> {
+    traced_if_requested(World::compacting(seed, nodes_of(seed))).run_with_tiering()
+}
+
+/// The same faults and promises, while the nodes drop what the backup has, and its store fails.
+#[test]
+#[ignore = "slow"]
+fn tiering_keeps_every_live_record_readable() {
+    if let Some(seed) = variable("CAIRNLOG_SEED") {
+        println!("{:?}", run_with_tiering(seed).unwrap());
+        return;
+    }
+    let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(8);
+    let report = run_all(seeds, run_with_tiering, TieringReport::add);
+    println!("{seeds} seeds: {report:?}");
+    let cases = [
+        ("dropped segments", report.dropped_segments),
+        ("cold reads", report.cold_reads),
+        ("cold reads in an outage", report.reads_in_outages),
+        ("short snapshots", report.short_snapshots),
+        ("objects that a prune compacted", report.compaction.compacted_by_prunes),
+        ("records that a backup erased", report.compaction.erased_in_backups),
+        ("restores of a compacted log", report.compaction.restores),
+        ("forced promotions", report.compaction.forced_promotions),
+    ];
+    for (case, count) in cases {
+        assert!(count >= seeds.div_ceil(8), "{seeds} clusters had only {count} {case}");
     }
 }
 

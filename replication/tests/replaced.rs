@@ -116,7 +116,7 @@ fn swap_owner(config: &ServerConfig, lineage_id: u128) {
     let heads = Heads::read(&*store).unwrap();
     let source = Box::new(DirectorySource::open(&config.directory).unwrap());
     let end_lsn = LogReader::open(&config.directory).unwrap().range().end;
-    let logs = vec![NewLog { log: 1, lineage_id, end_lsn, source }];
+    let logs = vec![NewLog { log: 1, lineage_id, end_lsn, has_cold_records: false, source }];
     let options = SwapOptions { now_ms: now_ms(), packs: true };
     let mut swap = Swap::prepare(store, &heads, logs, options, &mut |_| ()).unwrap();
     swap.commit_first_log().unwrap();

@@ -97,6 +97,7 @@ const BACKUP_CORRUPTION: &str = "reference/backups.md#corruption-in-a-backup";
 const DISK: &str = "run/disk-space.md#what-fills-the-disk";
 const JOBS: &str = "reference/status.md#background-jobs";
 const COMPACTION: &str = "reference/status.md#compaction";
+const TIERING: &str = "reference/status.md#tiering";
 const NAMES: &str = "reference/security.md#permitted-names";
 const SETTINGS: &str = "reference/settings.md#settings-that-must-agree";
 
@@ -139,6 +140,19 @@ kinds! {
     BackupOld: "backup_old", AtRisk, Cluster, DETAILS, BACKUP;
     /// The log has deleted records before the backup had them.
     BackupGap: "backup_gap", Attention, Log, VERIFY_BACKUP, BACKUP;
+    /// The backup of a tiered log is damaged or broken, and nothing else has its cold records.
+    ColdDamaged: "cold_damaged", AtRisk, Log, VERIFY_BACKUP, TIERING;
+    /// The backup of a tiered log belongs to an earlier lineage.
+    BackupGuest: "backup_guest", AtRisk, Cluster,
+        "cairnlog recover --config FILE --from-directory", TIERING;
+    /// A node with a tiered log has no `backup_to`.
+    BackupUnset: "backup_unset", AtRisk, Cluster, RESTART, TIERING;
+    /// A node drops no segments of a tiered log.
+    TieringStopped: "tiering_stopped", Attention, Log, DETAILS, TIERING;
+    /// Downloads of cold records fail.
+    ColdReadsFail: "cold_reads_fail", Attention, Node, VERIFY_BACKUP, TIERING;
+    /// Tiering stands still, and the disk fills within a day.
+    DiskFills: "disk_fills", AtRisk, Node, DETAILS, TIERING;
     /// Packing old segments has errors.
     PackingFails: "packing_fails", Attention, Node, JOURNAL, "reference/storage.md#compression";
     /// Compaction cannot continue without an operator.
@@ -220,8 +234,15 @@ impl Kind {
     /// the verdict lists this problem under that kind.
     pub(super) fn follows_from(self) -> &'static [Kind] {
         match self {
-            Kind::BackupFails | Kind::BackupDamaged => &[Kind::BackupBroken],
-            Kind::BackupOld => &[Kind::BackupBroken, Kind::BackupFails],
+            Kind::BackupDamaged => &[Kind::BackupBroken],
+            Kind::BackupFails => &[Kind::ColdDamaged, Kind::BackupGuest, Kind::BackupBroken],
+            Kind::BackupOld => {
+                &[Kind::ColdDamaged, Kind::BackupGuest, Kind::BackupBroken, Kind::BackupFails]
+            }
+            Kind::TieringStopped => &[Kind::ColdDamaged, Kind::BackupGuest, Kind::BackupFails],
+            Kind::ColdReadsFail | Kind::DiskFills => {
+                &[Kind::ColdDamaged, Kind::BackupGuest, Kind::BackupUnset, Kind::BackupFails]
+            }
             _ => &[],
         }
     }

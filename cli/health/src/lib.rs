@@ -7,8 +7,9 @@
 //! from the statuses of the nodes.
 //!
 //! `problems` checks one node, `cluster` compares the nodes, and `figures` aggregates numbers
-//! across logs. `settings` words the differences between settings. `outlook` says what the next
-//! failure would do, and `verdict` how bad the present state is. Nothing here does I/O.
+//! across logs. `settings` words the differences between settings. `tiering` checks a tiered
+//! log. `outlook` says what the next failure would do, and `verdict` how bad the present state is.
+//! Nothing here does I/O.
 
 #![forbid(unsafe_code)]
 
@@ -21,6 +22,7 @@ mod problems;
 #[cfg(any(test, feature = "samples"))]
 pub mod samples;
 mod settings;
+mod tiering;
 mod verdict;
 
 use cairnlog_client::{Role, Status};

@@ -7,9 +7,11 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
+use super::tiering::describe_fill;
 use super::{ClusterHealth, format_log_numbers};
 
-/// What the next failure would do to all logs of a cluster. It is displayed as one sentence.
+/// What the next failure would do to all logs of a cluster. It is displayed as a sentence, and up
+/// to two more if a log is tiered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outlook {
     /// The leader of each log has made a prediction.
@@ -30,17 +32,26 @@ pub struct Prediction {
     /// The acknowledged records that would be lost with all nodes. `None` if the end of a backup is
     /// unknown.
     pub lost_with_cluster: Option<u64>,
+    /// Whether some node has dropped records of a tiered log.
+    pub has_cold_records: bool,
+    /// While tiering stands still: the time until the first disk is full.
+    pub full_in_ms: Option<u64>,
 }
 
 impl Prediction {
     /// `None` if the log has no leader.
     fn of_log(health: &ClusterHealth<'_>, log: u32) -> Option<Prediction> {
         let survival = health.leader(log)?.survival.as_ref()?;
+        let replicas = health.replicas().filter(|replica| replica.log == log);
+        let tierings: Vec<_> =
+            replicas.filter_map(|replica| replica.status.tiering.as_ref()).collect();
         Some(Prediction {
             spare_nodes: survival.spare_nodes,
             pause_ms: survival.pause_ms,
             lost_with_leader: survival.lost_with_leader,
             lost_with_cluster: survival.lost_with_cluster,
+            has_cold_records: tierings.iter().any(|tiering| tiering.has_cold_records()),
+            full_in_ms: tierings.iter().filter_map(|tiering| tiering.full_in_ms).min(),
         })
     }
 
@@ -54,6 +65,8 @@ impl Prediction {
                 .lost_with_cluster
                 .zip(other.lost_with_cluster)
                 .map(|(own, other)| own.saturating_add(other)),
+            has_cold_records: self.has_cold_records || other.has_cold_records,
+            full_in_ms: self.full_in_ms.into_iter().chain(other.full_in_ms).min(),
         }
     }
 }
@@ -134,7 +147,14 @@ impl fmt::Display for Prediction {
             "{nodes} may fail now: appends {appends}, {} acknowledged {records} would be lost with \
              the leader, and {with_cluster} with the whole cluster.",
             self.lost_with_leader
-        )
+        )?;
+        if self.has_cold_records {
+            write!(formatter, " Only the backup has the cold records.")?;
+        }
+        if let Some(full_in_ms) = self.full_in_ms {
+            write!(formatter, " Tiering stands still, and {}.", describe_fill(full_in_ms))?;
+        }
+        Ok(())
     }
 }
 

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     ClusterHealth, Kind, Replica, Verdict, format_estimate, memory_limits, replicas_of, settings,
+    tiering,
 };
 
 /// The failures of these jobs have their own kinds of problem.
@@ -84,6 +85,7 @@ impl NodeHealth {
             checker.check_availability();
             checker.check_storage();
             checker.check_backup();
+            checker.check_tiering();
             checker.check_compaction();
             checker.check_jobs();
             checker.check_streams();
@@ -197,7 +199,9 @@ impl Checker<'_> {
             return;
         }
         let reason = backup.state_because.as_deref();
-        if backup.state == Some(Restorability::Broken) {
+        // Damage in a tiered backup has its own kind, with another remedy.
+        let is_tiered = self.replica.status.tiering.is_some();
+        if backup.state == Some(Restorability::Broken) && !is_tiered {
             let reason = reason.unwrap_or("no reason given");
             self.add(Kind::BackupBroken, &format!("the backup cannot be restored: {reason}"));
         }
@@ -205,7 +209,7 @@ impl Checker<'_> {
         if let Some(error) = backup.error.as_deref().or(reason.filter(|_| is_unreachable)) {
             self.add(Kind::BackupFails, &format!("the backup is failing: {error}"));
         }
-        if let Some(damage) = backup.damage.as_deref() {
+        if let Some(damage) = backup.damage.as_deref().filter(|_| !is_tiered) {
             self.add(Kind::BackupDamaged, &format!("the backup is damaged: {damage}"));
         }
 
@@ -228,6 +232,10 @@ impl Checker<'_> {
             );
             self.add(Kind::BackupGap, &text);
         }
+    }
+
+    fn check_tiering(&mut self) {
+        self.problems.extend(tiering::problems_of(self.replica.log, self.replica.status));
     }
 
     fn check_compaction(&mut self) {
@@ -340,7 +348,10 @@ impl Checker<'_> {
 
     fn check_free_space(&mut self, node: &Status) {
         let status = self.replica.status;
-        let Some(free_bytes) = status.headroom_bytes else { return };
+        let Some(headroom_bytes) = status.headroom_bytes else { return };
+        // A tiered log drops these segments when it needs their space.
+        let droppable_bytes = status.tiering.as_ref().map_or(0, |tiering| tiering.droppable_bytes);
+        let free_bytes = headroom_bytes.saturating_add(droppable_bytes);
         let total_bytes = status.disk_total_bytes.unwrap_or(0);
         let Some(percent) = free_bytes.saturating_mul(100).checked_div(total_bytes) else { return };
         let compacts = status.compaction.as_ref().is_some_and(|state| state.is_on);
@@ -356,7 +367,9 @@ impl Checker<'_> {
 
         // A full follower compacts by itself. If it refuses records, its reason has the advice.
         let is_full_follower = free_bytes == 0 && !status.is_leader();
-        let advice = if is_full_follower && (compacts || status.refuses_because.is_some()) {
+        let advice = if status.tiering.is_some() {
+            "a tiered log drops only the segments that its backup has"
+        } else if is_full_follower && (compacts || status.refuses_because.is_some()) {
             "this follower needs a larger disk, or fewer live records"
         } else if status.streams.is_some() && status.has_streams != Some(false) {
             "`cairnlog compact --server ADDR` frees the space of deleted records"
@@ -528,7 +541,9 @@ mod tests {
         let health = NodeHealth::of(&node);
         // These exclude `Refuses`. The tests of the verdict have them.
         let stops = [Kind::Replaced, Kind::SplitBrain, Kind::Foreign];
-        for kind in Kind::of_nodes().filter(|kind| !stops.contains(kind)) {
+        // These exclude `BackupBroken`. The tests of tiering have them.
+        let is_of_tiering = |kind: &Kind| kind.properties().page.ends_with("#tiering");
+        for kind in Kind::of_nodes().filter(|kind| !stops.contains(kind) && !is_of_tiering(kind)) {
             let concerns_node =
                 matches!(kind, Kind::Certificate | Kind::RefusedFile | Kind::UnassignedPartitions)
                     || settings::KINDS.contains(&kind);

@@ -3,8 +3,8 @@
 use cairnlog_client::status::kafka_groups::KafkaGroups;
 use cairnlog_client::status::settings::SettingDifference;
 use cairnlog_client::{
-    BackupStatus, CertificateReport, CompactionProgress, FollowerStatus, StandbyStatus, Status,
-    StreamsStatus, Survival, TokenFileStatus,
+    BackupStatus, CertificateReport, ColdReads, CompactionProgress, FollowerStatus, StandbyStatus,
+    Status, StreamsStatus, Survival, TieringStatus, TokenFileStatus,
 };
 use cairnlog_engine::answers::{Archive, JobStatus};
 use serde_json::{Value, json};
@@ -39,6 +39,7 @@ fn default_object(name: &str) -> Value {
         "archive" => json!(Archive::default()),
         "backup" => json!(BackupStatus::default()),
         "certificates" => json!(CertificateReport::default()),
+        "cold_reads" => json!(ColdReads::default()),
         "compaction" => json!(CompactionProgress::default()),
         "followers" => json!(FollowerStatus {
             connected: true,
@@ -53,6 +54,7 @@ fn default_object(name: &str) -> Value {
         "standbys" => json!(StandbyStatus::default()),
         "streams" => json!(StreamsStatus::default()),
         "survival" => json!(Survival::default()),
+        "tiering" => json!(TieringStatus::default()),
         "token_file" => json!(TokenFileStatus::default()),
         _ => json!({}),
     }

@@ -84,7 +84,9 @@ impl Verdict {
             verdict.judge_log(health, log, &of_log);
         }
         verdict.add_other_silent_servers(health);
-        verdict.causes.sort_by_key(|cause| std::cmp::Reverse(cause.level));
+        // A loss of records precedes the other causes of its level.
+        let rank = |cause: &Cause| (cause.level, cause.kind == Kind::ColdDamaged);
+        verdict.causes.sort_by_key(|cause| std::cmp::Reverse(rank(cause)));
         verdict
     }
 
@@ -128,6 +130,9 @@ impl Verdict {
         match level {
             Level::Ok => "Nothing needs an operator.".to_owned(),
             Level::Attention => "Appends continue, but something needs an operator.".to_owned(),
+            Level::AtRisk if self.causes.iter().any(|cause| cause.kind == Kind::ColdDamaged) => {
+                "Cold records may be lost, unless their backup is repaired.".to_owned()
+            }
             Level::AtRisk => "A further failure could stop appends or lose records.".to_owned(),
             Level::Down => {
                 let causes = self.causes.iter().filter(|cause| cause.level == Level::Down);
@@ -278,12 +283,17 @@ impl Cause {
     fn advice(&self) -> String {
         let lead = match self.kind {
             Kind::NoQuorum | Kind::Unreachable => "Next, on each missing node",
-            Kind::WithoutKafka | Kind::SettingsDiffer | Kind::StalePeer => {
+            Kind::WithoutKafka | Kind::SettingsDiffer | Kind::StalePeer | Kind::BackupUnset => {
                 "Next, after you correct the setting"
             }
             Kind::Replaced => "Next, to join the new cluster, set `adopt = true` and run",
             Kind::SplitBrain => "Next, on one stopped node of the cluster to keep",
             Kind::Foreign => "Next, after you correct or empty the wrong directory",
+            Kind::ColdDamaged => {
+                "Next, keep `backup_to`, restore its objects from their versions or a replica of \
+                 the bucket, and run"
+            }
+            Kind::BackupGuest => "Next, stop all nodes, and see the plan on the last leader",
             _ => "Next",
         };
         format!("{lead}: {}", self.kind.properties().next)

@@ -296,8 +296,11 @@ pub(super) fn has_retention(broker: &Broker, log: u32) -> bool {
     log_retention(broker, log).has_limit()
 }
 
-/// The limits of a log, which overrule those of its streams.
+/// The limits of a log, which overrule those of its streams. A tiered log has none.
 pub(super) fn log_retention(broker: &Broker, log: u32) -> Retention {
+    if broker.streams.is_tiered(log) {
+        return Retention { seconds: None, bytes: None };
+    }
     let logs = if log > 1 { broker.cluster.status().logs } else { Vec::new() };
     match logs.into_iter().filter_map(|other| other.listed).find(|listed| listed.number == log) {
         Some(listed) => Retention { seconds: listed.retain_seconds, bytes: listed.retain_bytes },

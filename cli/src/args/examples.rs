@@ -216,6 +216,9 @@ pub(super) const LOG_LIST: &str = "Example:
 pub(super) const LOG_SET: &str = "Example:
   cairnlog log set 2 --retain-seconds 7d --confirm";
 
+pub(super) const LOG_TIER: &str = "Example:
+  cairnlog log tier 1 --confirm";
+
 pub(super) const BACKUP: &str = "Example:
   # Back up a running server to a directory. A second run copies only what is new
   cairnlog backup --server 127.0.0.1:7400 --to my-backup";

@@ -67,6 +67,29 @@ pub(crate) enum LogCommand {
         #[command(flatten)]
         servers: Servers,
     },
+    /// Let a log keep its old records only in its backup (tiered storage).
+    ///
+    /// Each node then drops old segments when it needs their space, and reads them from the backup
+    /// on demand. The backup becomes their only copy, and only a full `restore` ends tiering.
+    ///
+    /// All members must run, and read the same restorable backup. They need `backup_keep_for`, and
+    /// neither `retain_bytes` nor `retain_seconds`. Otherwise the exit code is 1. Without
+    /// --confirm, the command checks this, prints its plan and changes nothing.
+    #[command(verbatim_doc_comment, after_help = examples::LOG_TIER)]
+    #[command(mut_args(default_to_local_server))]
+    Tier {
+        /// Number of the log. A cluster without added logs has only log 1.
+        #[arg(value_name = "LOG", value_parser = value_parser!(u32).range(1..))]
+        log: u32,
+        /// Carry out the change.
+        #[arg(long)]
+        confirm: bool,
+        /// Only check the conditions and print the plan, as without --confirm.
+        #[arg(long, conflicts_with = "confirm")]
+        dry_run: bool,
+        #[command(flatten)]
+        servers: Servers,
+    },
 }
 
 /// Limits that hold on all nodes.

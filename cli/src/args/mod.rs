@@ -150,7 +150,7 @@ pub(crate) enum Command {
     #[command(alias = "transfer-leadership")]
     Handover(HandoverArgs),
     Promote(PromoteArgs),
-    /// Shard streams by prefix across several logs, and list the logs.
+    /// Shard streams by prefix across several logs, and list or tier the logs.
     ///
     /// Each log has its own leader, directory and retention limits. A prefix is the start of stream
     /// names, and ends with `/`. Log 1 stores the streams that match no prefix, and the records

@@ -467,7 +467,7 @@ pub(super) fn switch_to_owner_of_backup(url: &BackupUrl) {
     }
 }
 
-/// Converts a backup error. The exit code is 1 if the backup is damaged, or belongs to another log.
+/// Converts a backup error. The exit code is 1 if the backup is damaged, or does not fit the log.
 pub(super) fn backup_failure(url: &BackupUrl, error: &BackupError) -> Failure {
     let exit = match error {
         BackupError::Manifest(_)
@@ -475,9 +475,11 @@ pub(super) fn backup_failure(url: &BackupUrl, error: &BackupError) -> Failure {
         | BackupError::TableDiffers(_)
         | BackupError::AnotherLog(_)
         | BackupError::AnotherLineage
+        | BackupError::ColdRecords
         | BackupError::Replaced
         | BackupError::UnfinishedRecovery
         | BackupError::NoHistory(_)
+        | BackupError::UnsharedColdRecords(_)
         | BackupError::Diverged(_) => Exit::No,
         _ => Exit::Failed,
     };

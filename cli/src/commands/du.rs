@@ -14,7 +14,7 @@ use serde_json::json;
 use super::erase::quoted;
 use super::server_logs::{self, ServerLog};
 use super::status::query_all_members;
-use super::{connecting, open};
+use super::{connecting, open, tiered};
 use crate::args::{Cluster, DuArgs, Location};
 use crate::completeness::Completeness;
 use crate::exit::{Exit, Failure};
@@ -25,6 +25,9 @@ use crate::output::{self, escape_controls, print_message, table};
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// On servers, this command covers all logs.
 const COMPACT: &str = "cairnlog compact";
+const TIERED: &str = "only the backup has the cold records. The sizes of streams include them, \
+    and the split into live and cold is an estimate";
+const COLD_COLUMN: usize = 3;
 
 struct Report {
     usage: DiskUsage,
@@ -90,6 +93,10 @@ fn measure_directory(
 
 fn add_directory(report: &mut Report, log: &ServerLog, query: &UsageQuery) -> Result<(), Failure> {
     let reader = open::stream_reader(&log.directory)?;
+    let cold_lsns = reader.cold_lsns();
+    if !cold_lsns.is_empty() {
+        print_message(format_args!("log {}: {}", log.number, tiered::describe_cold(&cold_lsns)));
+    }
     let usage = reader.usage()?;
     let largest = Largest::of(reader.sizes(&query.prefix), query);
     let replica = ReplicaUsage { node_id: None, log: log.number, usage };
@@ -183,19 +190,25 @@ fn largest_table(largest: &Largest) -> String {
 
 fn replica_table(replicas: &[ReplicaUsage]) -> String {
     let unknown = || "-".to_owned();
-    let titles = ["node", "log", "live", "dead", "files", "free", "disk", "headroom"];
-    let mut rows = vec![titles.map(str::to_owned)];
+    let titles = ["node", "log", "live", "cold", "dead", "files", "free", "disk", "headroom"];
+    let mut rows = vec![titles.map(str::to_owned).to_vec()];
     for ReplicaUsage { node_id, log, usage } in replicas {
-        rows.push([
+        rows.push(vec![
             node_id.map_or_else(unknown, |node_id| node_id.to_string()),
             log.to_string(),
             size(usage.living_bytes),
+            usage.cold_bytes.map_or_else(unknown, size),
             size(usage.dead_bytes),
             size(usage.file_bytes),
             usage.free_bytes.map_or_else(unknown, size),
             usage.total_bytes.map_or_else(unknown, size),
             usage.headroom_bytes.map_or_else(unknown, size),
         ]);
+    }
+    if replicas.iter().all(|replica| replica.usage.cold_bytes.is_none()) {
+        for row in &mut rows {
+            row.remove(COLD_COLUMN);
+        }
     }
     table(&rows)
 }
@@ -208,6 +221,9 @@ fn advice(replicas: &[ReplicaUsage], commands: &[Option<String>]) -> Vec<String>
             Some(at) => groups[at].1.extend(*node_id),
             None => groups.push((text, Vec::from_iter(*node_id))),
         };
+        if usage.cold_bytes.is_some() {
+            add(format!("log {log}: {TIERED}\n"));
+        }
         if let Some(hold) = &usage.hold {
             let remedy = command.as_ref().map(|command| format!("To free them: {command}\n"));
             let remedy = remedy.unwrap_or_default();

@@ -20,7 +20,7 @@ use super::known_backups::{self, Backups};
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::status::{Reached, left_out};
-use super::{connecting, facts, new_history, status};
+use super::{connecting, facts, new_history, status, tiered};
 use crate::args::{Cluster, Format, HandoverArgs, Location, PromoteArgs};
 use crate::exit::{Context, Exit, Failure};
 use crate::output::print_message;
@@ -85,6 +85,7 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
         }
         print_message(text);
     }
+    let is_tiered = tiered::find(directory)?.is_some();
     if !args.dry_run {
         survivor = run(false)?;
     }
@@ -114,6 +115,9 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
         "backups": reports,
     });
     facts::print(&response, args.target.format)?;
+    if is_tiered {
+        print_message(tiered::BECOMES_GUEST);
+    }
     if !args.dry_run {
         new_history::advise_client_restart();
     }

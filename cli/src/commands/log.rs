@@ -1,7 +1,9 @@
-//! `log`: add logs to a cluster, change their retention limits, and list them.
+//! `log`: add logs to a cluster, change their retention limits, tier them, and list them.
 //!
 //! An added log stores the new streams whose names have its prefix. The output calls that prefix a
 //! folder.
+
+mod tier;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -26,6 +28,7 @@ const HEADER: [&str; 7] = ["log", "leader", "folders", "streams", "bytes", "keep
 pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
     match command {
         LogCommand::List { servers } => list(servers),
+        LogCommand::Tier { log, confirm, servers, .. } => tier::run(*log, *confirm, servers),
         LogCommand::Add { prefix, logs, limits, lost, confirm, servers } => {
             let LogLimitArgs { retain_seconds, retain_bytes } = *limits;
             let parameters = NewLogs {
@@ -98,6 +101,14 @@ async fn try_count_losses(
         effects.push(("records".to_owned(), format!("{old} are past the age limit now")));
     }
 
+    if let Some(compacted) = find_compacted(&client, log).await?.describe() {
+        effects.push(("empties".to_owned(), format!("now or later, {compacted}")));
+    }
+    Ok(effects)
+}
+
+/// The streams of a log that keep the last record of each key forever.
+async fn find_compacted(client: &Client, log: u32) -> Result<Compacted, Failure> {
     let mut compacted = Compacted::default();
     let mut page = client.list_streams_in_log(log, "", None, PAGE_STREAMS).await?;
     while let Some(after) = page.last().map(|info| info.name.clone()) {
@@ -106,10 +117,7 @@ async fn try_count_losses(
         }
         page = client.list_streams_in_log(log, "", Some(after.as_str()), PAGE_STREAMS).await?;
     }
-    if let Some(compacted) = compacted.describe() {
-        effects.push(("empties".to_owned(), format!("now or later, {compacted}")));
-    }
-    Ok(effects)
+    Ok(compacted)
 }
 
 fn list(servers: &Servers) -> Result<(), Failure> {

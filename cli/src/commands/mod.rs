@@ -52,3 +52,4 @@ mod removal;
 mod server_logs;
 mod similar;
 mod streams;
+mod tiered;

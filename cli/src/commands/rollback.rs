@@ -26,7 +26,7 @@ use super::erase::quoted;
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
-use super::{facts, lacking, new_history, open};
+use super::{facts, lacking, new_history, open, tiered};
 use crate::args::{self, BY_ARRIVAL, Moment, RollbackArgs};
 use crate::completeness::Completeness;
 use crate::exit::Failure;
@@ -49,8 +49,10 @@ pub(crate) fn run(args: &RollbackArgs, completeness: &Completeness) -> Result<()
         "end_lsn": lsn.get(),
         "removed_since": record_time(&reader, lsn).map(|time| time.to_string()),
     });
-    // Search now, because the rollback deletes the checkpoints that the search needs.
-    let lacking = lacking_at(&reader, lsn);
+    let stays_tiered = tiered::find(directory)?.is_some_and(|tiered| tiered.lsn < lsn);
+    // Search now, because the rollback deletes the checkpoints that the search needs. A tiered log
+    // has the records of its dropped segments in its backup.
+    let lacking = if stays_tiered { Ok(Vec::new()) } else { lacking_at(&reader, lsn) };
     let removed = if args.dry_run {
         check_rollback_is_possible(args, &reader, lsn, fork_bytes)?;
         report["fork_bytes"] = fork_bytes.into();
@@ -77,6 +79,10 @@ pub(crate) fn run(args: &RollbackArgs, completeness: &Completeness) -> Result<()
         print_message("nothing to roll back: the log has no records after that point");
     } else {
         report_lacking(args, lacking, &mut report, completeness);
+        if stays_tiered {
+            print_message(tiered::BECOMES_GUEST);
+            completeness.removed("old records that the backup has pruned since do not come back");
+        }
         if !args.dry_run {
             print_paused_expiry(directory, completeness);
             new_history::advise_client_restart();
@@ -147,12 +153,15 @@ fn with_backup_advice(args: &RollbackArgs, failure: Failure) -> Failure {
 fn is_too_far_back(error: &LineageError) -> bool {
     matches!(
         error,
-        LineageError::Target(TargetError::TimeIsTrimmed { .. } | TargetError::BeforeFirst { .. })
-            | LineageError::Change(
-                ChangeError::Trimmed { .. }
-                    | ChangeError::Compacted { .. }
-                    | ChangeError::BeforeCheckpoints { .. }
-            )
+        LineageError::Target(
+            TargetError::TimeIsTrimmed { .. }
+                | TargetError::BeforeFirst { .. }
+                | TargetError::BeforeTiering { .. }
+        ) | LineageError::Change(
+            ChangeError::Trimmed { .. }
+                | ChangeError::Compacted { .. }
+                | ChangeError::BeforeCheckpoints { .. }
+        )
     )
 }
 

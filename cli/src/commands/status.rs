@@ -15,6 +15,7 @@ mod overview;
 pub(crate) mod ready;
 #[cfg(test)]
 mod tests;
+mod tiering;
 mod transactions;
 mod verification;
 mod watch;
@@ -150,7 +151,7 @@ fn describe_verdict(responses: &[Response]) -> String {
     output::escape_controls(&verdict_of(responses).to_string())
 }
 
-/// The tables of replicas, logs and compaction, and the notes on the backup.
+/// The tables of replicas, logs, compaction and tiering, and the notes on the backup.
 fn to_detailed_text(responses: &[Response]) -> String {
     let health = ClusterHealth::of(statuses(responses));
     let mut parts = vec![nodes::to_text(responses)];
@@ -159,6 +160,7 @@ fn to_detailed_text(responses: &[Response]) -> String {
     }
     parts.push(catch_up::to_text(&health));
     parts.push(compaction::to_text(&health));
+    parts.push(tiering::to_text(&health));
     parts.push(transactions::to_text(&health));
     parts.push(verification::to_text(statuses(responses)));
     parts.concat()

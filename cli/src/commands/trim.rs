@@ -14,9 +14,9 @@ use cairnlog_replication::ConsumerInfo;
 use indicatif::BinaryBytes;
 use serde_json::json;
 
-use super::open;
 use super::removal::NOTHING_CHANGED;
 use super::server_logs::{LeftOut, report_uncovered_logs};
+use super::{open, tiered};
 use crate::args::{TrimArgs, config_for};
 use crate::exit::Failure;
 use crate::output::human::size;
@@ -26,6 +26,15 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     let directory = &*args.log.directory(&args.directory.path)?;
     if args.log.number.is_none() {
         report_uncovered_logs(directory, LeftOut::UseLogFlag);
+    }
+    // The trim itself reports a log that cannot be read.
+    if tiered::find(directory).is_ok_and(|tiered| tiered.is_some()) {
+        return Err(Failure::from(format!(
+            "{}: cannot trim the log: it is tiered, so its server drops old segments once the \
+             backup has them. To free the disk, start it with --retain-disk-bytes. To delete \
+             records, trim their streams, or give them a retention",
+            directory.display()
+        )));
     }
     let mut config = config_for(segment_bytes(directory));
     // Do not create a missing log. Delete old segments instead of recycling them, because the user

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::digest::compare::{Comparison, compare};
 use super::digest::file::DigestFile;
 use super::server_logs::{self, ServerLog};
+use super::tiered;
 use crate::args::{Format, Location, VerifyArgs};
 use crate::exit::{Exit, Failure};
 use crate::output;
@@ -119,7 +120,14 @@ fn verify_log(log: &ServerLog) -> Result<Finding, Failure> {
     });
     progress.clear();
     match verified {
-        Ok(report) => Ok(Finding::Report(Box::new(report))),
+        Ok(mut report) => {
+            // The report already tells why a log cannot be read.
+            if let Ok(Some(cold_lsns)) = tiered::cold_lsns(&log.directory) {
+                let cold = tiered::describe_cold(&cold_lsns);
+                report.notes.push(format!("{cold}: `cairnlog backup verify` checks them"));
+            }
+            Ok(Finding::Report(Box::new(report)))
+        }
         // Without a superblock the log is damaged: exit code 1, not 2.
         Err(error @ OpenError::Superblock { .. }) => unusable("no_superblock", error.to_string()),
         Err(error) if log.number == 1 => Err(Failure::open(&log.directory, &error)),

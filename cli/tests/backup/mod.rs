@@ -14,6 +14,8 @@ mod space;
 mod space_of_voters;
 mod stores;
 #[cfg(target_os = "linux")]
+mod tiering;
+#[cfg(target_os = "linux")]
 mod undo_window;
 mod verifying;
 

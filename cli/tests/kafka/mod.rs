@@ -31,6 +31,7 @@ mod searching;
 mod stable;
 mod stable_reads;
 mod stuck;
+mod tiering;
 mod topics;
 pub(crate) mod transactions;
 mod twins;

@@ -74,6 +74,7 @@ pages! {
     security_reference: "cli/docs/reference/security.md",
     backup: "cli/docs/run/backup.md",
     restore: "cli/docs/run/restore.md",
+    tiering: "cli/docs/run/tiering.md",
     upgrade: "cli/docs/run/upgrade.md",
     backups_reference: "cli/docs/reference/backups.md",
     monitor: "cli/docs/run/monitor.md",

@@ -245,7 +245,9 @@ fn assert_metrics_are_on_the_page(text: &str) {
     for row in rows(METRICS, "All metrics") {
         let [name, kind, unit, meaning] = &row[..] else { panic!("{row:?}") };
         // This cluster has no standby. The tests in cluster/standby.rs check those metrics.
-        let expected = (!name.starts_with("standby_")).then_some(kind);
+        // It has no tiered log either. A unit test of the metrics has one.
+        let is_absent = name.starts_with("standby_") || name.starts_with("tiering_");
+        let expected = (!is_absent).then_some(kind);
         assert_eq!(found.remove(name).as_ref(), expected, "the type of {name}");
         assert!(meaning.ends_with('.'), "no sentence explains {name}");
         let plain = name.split('{').next().unwrap().trim_end_matches("_total");

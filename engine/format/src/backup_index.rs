@@ -18,12 +18,12 @@ use super::bytes::{CHECKSUM_BYTES, checksum, put_varint, take_varint, to_u64};
 use super::entries::{Content, bundle_bytes, entries};
 use super::layout::Decoder;
 use super::living::{LiveRange, LivingRecords};
-use super::stream_runs::StreamRun;
+use super::stream_runs::{StreamRun, has_plain_record};
 use super::version::Fault;
 use crate::Lsn;
 
 /// The magic number and the version.
-const SIGNATURE: &[u8] = b"CLbi\x01";
+const SIGNATURE: &[u8] = b"CLbi\x02";
 /// The most memory for the entries of a file. Further objects get no entry.
 const FILE_BYTES_MAX: usize = 16 << 20;
 /// The longest encoding of a [`Contents`]. It suffices for about 150,000 streams.
@@ -34,6 +34,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 const HAS_DELETION: u8 = 1;
 const HAS_OTHER_OPERATION: u8 = 2;
 const HAS_LOST_RANGE: u8 = 4;
+const HAS_PLAIN_RECORD: u8 = 8;
 
 /// What an operation on streams does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +94,9 @@ impl Contents {
         if header.record_count == 0 {
             return Ok(());
         }
+        if has_plain_record(header, batch) {
+            self.flags |= HAS_PLAIN_RECORD;
+        }
         let records = stored_records(header, batch)?;
         for run in runs(header, batch) {
             let own = records.iter().skip(run.first_record as usize);
@@ -127,6 +131,29 @@ impl Contents {
     /// The ids of the streams that have records here.
     pub fn stream_ids(&self) -> impl Iterator<Item = Lsn> {
         self.streams.keys().copied()
+    }
+
+    /// The sequence numbers from the lowest to the highest that a stream has here.
+    #[must_use]
+    pub fn sequences_of(&self, stream_id: Lsn) -> Option<Range<u64>> {
+        let ranges = self.streams.get(&stream_id)?.sequences.iter().cloned();
+        ranges.reduce(|all, next| all.start.min(next.start)..all.end.max(next.end))
+    }
+
+    /// Whether a record belongs to no stream.
+    #[must_use]
+    pub fn has_plain_record(&self) -> bool {
+        self.flags & HAS_PLAIN_RECORD != 0
+    }
+
+    /// About the memory that this takes.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        let of_stream = |records: &StreamRecords| {
+            ENTRY_OVERHEAD_BYTES + records.sequences.capacity() * size_of::<Range<u64>>()
+        };
+        let stream_bytes: usize = self.streams.values().map(of_stream).sum();
+        ENTRY_OVERHEAD_BYTES + size_of_val(&self.creations[..]) + stream_bytes
     }
 
     /// Whether an operation creates or deletes a stream.
@@ -195,7 +222,7 @@ impl Contents {
     fn decode(bytes: &[u8]) -> Option<Contents> {
         let input = &mut Decoder::new(bytes);
         let flags: u8 = input.take().ok()?;
-        if flags & !(HAS_DELETION | HAS_OTHER_OPERATION | HAS_LOST_RANGE) != 0 {
+        if flags & !(HAS_DELETION | HAS_OTHER_OPERATION | HAS_LOST_RANGE | HAS_PLAIN_RECORD) != 0 {
             return None;
         }
         let payload_bytes = take_varint(input)?;
@@ -319,6 +346,12 @@ impl IndexFile {
     pub fn get(&self, end: ObjectEnd, digest: u128) -> Option<Contents> {
         let entry = self.entries.get(&end).filter(|entry| entry.digest == digest)?;
         Contents::decode(&entry.contents)
+    }
+
+    /// About the memory that this takes.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes
     }
 
     /// The end and the digest of each object that has an entry.

@@ -4,6 +4,9 @@
 //! a checkpoint that is being written. A segment that a consumer has not read is protected from an
 //! explicit trim, but not from the size and age limits.
 //!
+//! A tiered log ignores those limits, and drops what its backup has when it needs space
+//! (`archived`).
+//!
 //! A segment is *due* if the limits or a trim call for dropping it. A record is dead once it is
 //! deleted, expired or trimmed in its stream.
 //!
@@ -17,6 +20,7 @@
 //! Threads: any. Only the holder of the lock `LogShared::maintenance` drops segments.
 
 mod age;
+mod archived;
 mod dropped;
 mod followers;
 mod trusted_clock;
@@ -140,6 +144,9 @@ impl Retention {
         let RetentionLimits { retain_bytes, retain_seconds } = limits;
         let clock = &mut maintenance.trusted_clock;
         clock.store_if_due(log, &mut maintenance.superblock)?;
+        if log.reads.cold().tiering().is_some() {
+            return self.drop_archived(log, maintenance);
+        }
         if retain_bytes.is_none() && retain_seconds.is_none() && !self.has_disk_limit {
             return Ok(());
         }
@@ -231,6 +238,14 @@ impl Retention {
         // Keep everything if the positions of the consumers cannot be read.
         let needed_lsn = needed_lsn.unwrap_or(Lsn::FIRST);
         let lsn = lsn.min(log.checkpoints.trim_limit(&maintenance)).min(needed_lsn);
+        let cold = log.reads.cold();
+        let lsn = match cold.oldest_lsn() {
+            // Live records would have their only copy in a backup that is in doubt.
+            Some(oldest_lsn) if reason != DropReason::Dead && !cold.archived().may_drop => {
+                lsn.min(oldest_lsn)
+            }
+            _ => lsn,
+        };
 
         log.pool.handle_trim(&mut maintenance, lsn);
         let trimmed = self.drop_before(log, &mut maintenance, lsn, reason);

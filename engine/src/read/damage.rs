@@ -8,6 +8,13 @@ use crate::format::parse_file_name;
 use crate::format::version::Fault;
 
 impl ReadError {
+    /// Whether only the backup has the records, and has not delivered them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_cold(&self) -> bool {
+        matches!(self, ReadError::Cold(_))
+    }
+
     /// Whether a part of a segment is corrupt, unreadable or missing. Other parts may be intact.
     /// `Fault::LivingRecord`, a record that compaction should not have removed, does not count.
     pub(crate) fn is_segment_damage(&self) -> bool {

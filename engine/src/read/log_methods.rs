@@ -30,7 +30,7 @@ impl Log {
     pub fn read(&self, lsn: Lsn) -> Result<Record, ReadError> {
         let view = View::Live(Arc::clone(&self.shared));
         let range = view.range();
-        let mut records = Records::new(view, lsn..lsn.next())?;
+        let mut records = Records::with_cold(view, lsn..lsn.next())?;
         records.next().unwrap_or(Err(ReadError::OutOfRange { lsn, range }))
     }
 
@@ -51,8 +51,8 @@ impl Log {
     /// [`ReadError::OutOfRange`] if the start is neither in the log nor its next LSN.
     pub fn iter(&self, range: impl RangeBounds<Lsn>) -> Result<Records, ReadError> {
         let view = View::Live(Arc::clone(&self.shared));
-        let range = range_of(&range, view.first_lsn());
-        Records::new(view, range)
+        let range = range_of(&range, view.oldest_lsn());
+        Records::with_cold(view, range)
     }
 
     /// Iterates over the durable records of a range, from the newest to the oldest. Records that

@@ -21,6 +21,7 @@ use super::records::Records;
 use super::reverse::ReverseRecords;
 use super::view::View;
 use crate::checkpoint;
+use crate::cold::ColdState;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Disk, device_error};
@@ -76,6 +77,8 @@ pub(crate) struct Snapshot {
     pub(crate) superblock: Superblock,
     /// The format level of the log.
     pub(crate) level: FormatLevel,
+    /// Only a reader of streams learns whether the log is tiered.
+    pub(crate) cold: ColdState,
 }
 
 impl Snapshot {
@@ -347,6 +350,7 @@ fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
         segments.add(segment);
     }
     Ok(Snapshot {
+        cold: ColdState::default(),
         version,
         disk,
         segments,

@@ -2,6 +2,7 @@
 //!
 //! - `view`: what a reader reads from, which is an open log or the snapshot of a directory.
 //! - `records`: the iterator. `log_methods` has the methods of `Log` that create it.
+//! - `cold`: the records of a tiered log that only its backup has.
 //! - `reverse`: the iterator from the newest record to the oldest.
 //! - `tail`: waits for new records. `task_reader` keeps disk I/O out of async tasks.
 //! - `log_reader`: a log that another process may be writing.
@@ -9,6 +10,7 @@
 //! - `damage`: finds where damage in a segment ends.
 //! - `fork_replay`: undoes a truncation, by appending the removed records again.
 
+mod cold;
 mod damage;
 mod fork_replay;
 mod log_methods;
@@ -20,6 +22,7 @@ mod task_reader;
 mod truncation_plan;
 mod view;
 
+pub(crate) use cold::ColdView;
 pub(crate) use log_reader::KnownEnd;
 pub use log_reader::LogReader;
 pub use records::Records;

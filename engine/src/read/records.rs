@@ -8,6 +8,7 @@ mod read_ahead;
 use std::collections::VecDeque;
 
 use super::view::View;
+use crate::cold::ColdBatch;
 use crate::error::{Corruption, ReadError};
 use crate::format::batch::{RecordPlace, producer_runs};
 use crate::format::stream_runs::{RecordOrigin, origins_of};
@@ -45,6 +46,8 @@ pub struct Records {
     batch_streams: BatchStreams,
     /// The number of removed records that were skipped; `None` if they are an error.
     skipped_records: Option<u64>,
+    /// Whether the reader also gets the records that only the backup has.
+    reads_cold: bool,
 }
 
 /// Which stream each record of one batch belongs to.
@@ -73,8 +76,24 @@ impl BatchStreams {
 }
 
 impl Records {
+    /// A reader of the records in segments.
     pub(crate) fn new(view: View, range: LsnRange) -> Result<Records, ReadError> {
         let (bounds, truncations) = view.retry_if_truncated(|| view.range());
+        Records::within(view, range, bounds, truncations)
+    }
+
+    /// A reader that also gets the cold records of a tiered log.
+    pub(crate) fn with_cold(view: View, range: LsnRange) -> Result<Records, ReadError> {
+        let (bounds, truncations) = view.retry_if_truncated(|| view.oldest_lsn()..view.end_lsn());
+        Ok(Records { reads_cold: true, ..Records::within(view, range, bounds, truncations)? })
+    }
+
+    fn within(
+        view: View,
+        range: LsnRange,
+        bounds: LsnRange,
+        truncations: u64,
+    ) -> Result<Records, ReadError> {
         if range.start < bounds.start || range.start > bounds.end {
             return Err(ReadError::OutOfRange { lsn: range.start, range: bounds });
         }
@@ -90,6 +109,7 @@ impl Records {
             damaged_to: None,
             batch_streams: BatchStreams::default(),
             skipped_records: None,
+            reads_cold: false,
         })
     }
 
@@ -240,12 +260,25 @@ impl Records {
     fn load_batch(&mut self) -> Result<bool, ReadError> {
         loop {
             self.check_truncation()?;
+            let was_cold = self.is_next_cold();
             let fetched = self.fetch();
             if self.view.truncations() != self.truncations {
                 // The batch was removed or replaced while it was read.
                 continue;
             }
-            self.batch = fetched.map_err(|error| self.end_with_error(error))?;
+            self.batch = match fetched {
+                Ok(batch) => batch,
+                // The segment was dropped while it was read.
+                Err(_) if !was_cold && self.is_next_cold() => continue,
+                // The backup begins after these records.
+                Err(ReadError::Removed { range }) => {
+                    if self.pass_removed(range.end)? {
+                        continue;
+                    }
+                    None
+                }
+                Err(error) => return Err(self.end_with_error(error)),
+            };
             let Some(batch) = &self.batch else {
                 return Ok(false);
             };
@@ -260,6 +293,9 @@ impl Records {
     fn end_with_error(&mut self, error: ReadError) -> ReadError {
         let lsn = self.next;
         self.end = lsn;
+        if self.is_next_cold() {
+            return error;
+        }
 
         let range = self.view.current_range();
         if let Some(cut_lsn) = self.view.cut_since_snapshot() {
@@ -322,6 +358,9 @@ impl Records {
         if let Some(batch) = self.take_from_memory() {
             return Ok(Some(batch));
         }
+        if self.is_next_cold() {
+            return self.fetch_cold().map(Some);
+        }
 
         loop {
             self.position_cursor()?;
@@ -348,6 +387,20 @@ impl Records {
                 return Ok(Some(BatchRecords::new(header, bytes)));
             }
         }
+    }
+
+    #[inline]
+    fn is_next_cold(&self) -> bool {
+        self.reads_cold && self.view.is_cold(self.next)
+    }
+
+    fn fetch_cold(&mut self) -> Result<BatchRecords, ReadError> {
+        self.cursor = None;
+        let ColdBatch { header, bytes } = self.view.cold()?.batch_at(self.next)?;
+        if header.is_lost_range() {
+            return Err(ReadError::Lost { range: self.next..header.end_lsn() });
+        }
+        Ok(BatchRecords::new(header, BatchBytes::Read(bytes)))
     }
 
     /// Makes sure that the cursor is before a batch, in a segment that still exists.

@@ -99,6 +99,7 @@ impl View {
         Ok(())
     }
 
+    /// The local start: the first record in a segment. See also [`View::oldest_lsn`].
     pub(crate) fn first_lsn(&self) -> Lsn {
         // A log without segments is empty.
         self.segments().first().map_or_else(|| self.end_lsn(), |segment| segment.header.base_lsn)
@@ -266,6 +267,12 @@ impl View {
     pub(crate) fn lsn_at_time(&self, time_ms: u64) -> Result<Lsn, ReadError> {
         let (result, _) = self.retry_if_truncated(|| self.search_segments_by_time(time_ms));
         let found = result?;
+        if self.may_be_cold(found.lsn) {
+            let cold_lsn = self.cold()?.lsn_at_time(time_ms)?;
+            if cold_lsn < found.lsn {
+                return Ok(cold_lsn);
+            }
+        }
         if let Some(damage) = found.damage {
             return Err(damage);
         }
@@ -280,6 +287,22 @@ impl View {
     /// start of lost records that may be younger. All records before the result are older than
     /// `time_ms`.
     pub(crate) fn lsn_at_time_or_damage(&self, time_ms: u64) -> Result<Lsn, ReadError> {
+        let lsn = self.local_lsn_at_time(time_ms)?;
+        if !self.may_be_cold(lsn) {
+            return Ok(lsn);
+        }
+        let cold = self.cold()?;
+        Ok(cold.start_of_loss_before(cold.lsn_at_time(time_ms)?.min(lsn))?)
+    }
+
+    /// Whether a search of the segments that has ended at `lsn` has to go on in the backup.
+    fn may_be_cold(&self, lsn: Lsn) -> bool {
+        let cold = self.cold_lsns();
+        !cold.is_empty() && lsn <= cold.end
+    }
+
+    /// Like [`View::lsn_at_time_or_damage`], but all cold records count as older.
+    pub(crate) fn local_lsn_at_time(&self, time_ms: u64) -> Result<Lsn, ReadError> {
         let (result, _) = self.retry_if_truncated(|| self.search_segments_by_time(time_ms));
         let found = result?;
         if !found.may_follow_loss {
@@ -376,7 +399,7 @@ impl View {
 
 /// The first LSN of a batch that is not older than `time_ms`. This includes the gap of a compacted
 /// batch: the removed batches after it, whose LSNs it covers.
-fn first_lsn_at_time_of(header: &BatchHeader, time_ms: u64) -> Option<Lsn> {
+pub(super) fn first_lsn_at_time_of(header: &BatchHeader, time_ms: u64) -> Option<Lsn> {
     if header.time_ms >= time_ms && header.record_count > 0 {
         return Some(header.base_lsn);
     }

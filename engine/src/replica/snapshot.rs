@@ -1,5 +1,6 @@
 //! Installs a snapshot: replaces the whole log with the log of another replica, starting at the
-//! first segment that the other replica keeps.
+//! first segment that the other replica keeps. If the log is tiered, it may start after the
+//! segments that are archived: see [`Replica::archived_start`].
 //!
 //! The installation takes effect with a single write of the superblock. From then on the log is
 //! empty and continues with that segment, its only checkpoint is the one that came with the
@@ -45,6 +46,7 @@ use crate::log::maintenance::Maintenance;
 use crate::log::shared::LogShared;
 use crate::log::space::Purpose;
 use crate::log::truncate::LostSectors;
+use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::wal::scan::LogPosition;
 use crate::{Epoch, Fault, Lsn, layout};
@@ -103,6 +105,77 @@ impl Replica {
     #[must_use]
     pub fn beginning(&self) -> Option<LogStart> {
         LogStart::of(self.shared().maintenance.lock().superblock.current())
+    }
+
+    /// Where a snapshot with the checkpoint at `state_lsn` starts: after the archived segments if
+    /// it may, and else at the start of this log. `None` if there is no such snapshot.
+    #[must_use]
+    pub fn snapshot_start(&self, state_lsn: Lsn) -> Option<LogStart> {
+        if state_lsn < self.offered_lsn_min() {
+            return None;
+        }
+        self.archived_start(state_lsn).or_else(|| self.beginning())
+    }
+
+    /// The end of the last archived segment that the checkpoint at `state_lsn` covers. `None` if
+    /// there is no such segment, if this replica may not drop archived segments, or if the
+    /// checkpoint does not say that the log is tiered. Does not wait for the disk.
+    #[must_use]
+    pub fn archived_start(&self, state_lsn: Lsn) -> Option<LogStart> {
+        let tiering = self.log().tiering()?;
+        let archived = self.log().archived();
+        if !archived.may_drop || state_lsn <= tiering.lsn {
+            return None;
+        }
+        let shared = self.shared();
+        let lsn_max = archived.end_lsn.min(state_lsn);
+        let commit_lsn = shared.reads.commit_lsn();
+        let is_omitted = |segment: &Segment| {
+            let end_lsn = segment.extent().end_lsn;
+            // The backup may lack a segment without records that begins at the archived end.
+            let is_covered = segment.header.base_lsn < lsn_max && end_lsn <= lsn_max;
+            // Only a committed record after it proves that no later leader continues the segment.
+            segment.is_sealed() && is_covered && end_lsn < commit_lsn
+        };
+        let first_sent = shared.reads.segments().first_after(is_omitted)?;
+        let last_omitted = shared.reads.segments().get(first_sent.number() - 1)?;
+
+        let extent = last_omitted.extent();
+        let at = LogPosition {
+            segment: last_omitted.number(),
+            offset: extent.end_offset,
+            lsn: extent.end_lsn,
+            epoch: extent.last_epoch,
+            link: extent.checksum,
+        };
+        let started = shared.epochs.lock().find(extent.last_epoch).copied()?;
+        let start = LogStart { at, time_ms: extent.last_time_ms, started };
+        start.is_valid(shared.config.block_bytes).then_some(start)
+    }
+
+    /// The LSN of the oldest checkpoint that another replica may get; 0 without cold records. With
+    /// a checkpoint from before the operation `tier`, it would take those for deleted.
+    #[must_use]
+    pub fn offered_lsn_min(&self) -> Lsn {
+        match self.log().tiering() {
+            Some(tiering) if !self.log().cold_lsns().is_empty() => tiering.lsn.next(),
+            _ => Lsn::NONE,
+        }
+    }
+
+    /// Like [`Replica::checkpoint_for`], but none from before the operation `tier` if this replica
+    /// has cold records, or the other one may have some.
+    #[must_use]
+    pub fn offered_checkpoint(&self, wanted: WantedCheckpoint) -> Option<CheckpointReader> {
+        let mut lsn_min = wanted.lsn_min.max(self.offered_lsn_min());
+        if let Some(tiering) = self.log().tiering()
+            && !wanted.must_be_horizon
+            && wanted.lsn_min > tiering.oldest_lsn
+        {
+            // The other replica may have lost all checkpoints, and its log may start at that LSN.
+            lsn_min = lsn_min.max(tiering.lsn.next());
+        }
+        self.checkpoint_for(WantedCheckpoint { lsn_min, ..wanted })
     }
 
     /// The LSN of the last checkpoint that came from another replica; 0 without one. The log may

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{AppendError, ChangeError, IoFailure, OpenError, ReadError};
+use crate::error::{AppendError, ChangeError, ColdError, IoFailure, OpenError, ReadError};
 use crate::format::consumer::NAME_BYTES_MAX;
 use crate::{Lsn, LsnRange};
 
@@ -468,6 +468,26 @@ impl StreamError {
                 | Change(_)
                 | Unprepared(_)
         )
+    }
+
+    /// Whether only the backup has the records, and has not delivered them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_cold(&self) -> bool {
+        matches!(self, StreamError::Read(ReadError::Cold(_)))
+    }
+
+    /// Whether the call may succeed once cold records are downloaded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_cold_miss(&self) -> bool {
+        matches!(self, StreamError::Read(ReadError::Cold(ColdError::NotLoaded)))
+    }
+}
+
+impl From<ColdError> for StreamError {
+    fn from(error: ColdError) -> StreamError {
+        StreamError::Read(error.into())
     }
 }
 

@@ -110,6 +110,7 @@ pub mod server {
     };
     pub use super::batch::StreamBundle;
     pub use super::checkpoint::saving::{SavedStreams, skip_streams};
+    pub use super::checkpoint::tiered::{cuttable_lsns, saved_tiering};
     pub use super::cleaning::{Cleaner, CleaningLimits, CleaningStep};
     pub use super::compaction::lacking::{LackingSearch, LackingStream};
     pub use super::compaction::live::LivingStreams;
@@ -131,7 +132,7 @@ pub mod server {
     pub use super::replica_streams::ReplicaStreams;
     pub use super::replica_streams::sizes::StreamSize;
     pub use super::replica_streams::summary::OldestTransaction;
-    pub use super::replica_streams::usage::{Hold, LogUsage};
+    pub use super::replica_streams::usage::{ArchivedBytes, Hold, LogUsage};
     pub use super::retention::expiry::{AllDue, DueOperation, StreamUse};
     pub use super::table::transaction_info::{OpenTransaction, TransactionInfo};
     pub use super::table::{ChangeMark, ConsumerFilter, KAFKA_LABEL, StreamPage, TOPIC_NOTE};

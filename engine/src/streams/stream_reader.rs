@@ -14,7 +14,9 @@ use super::replica_streams::sizes::{StreamSize, sizes_in};
 use super::replica_streams::usage::LogUsage;
 use super::shared::{Streams, timeline_in};
 use super::table::{ConsumerFilter, ConsumerInfo, Expiry, StreamInfo};
+use crate::LsnRange;
 use crate::checkpoint::newest;
+use crate::cold::Tiering;
 use crate::disk::{Disk, EntryKind};
 use crate::error::IoFailure;
 use crate::format::checkpoint::Kind;
@@ -130,6 +132,20 @@ impl StreamReader {
         let lsn = view.lowest_truncation_since(known_count);
         let next = self.streams.lock().table.end_lsn();
         if lsn < next { Err(ReadError::Truncated { lsn, next }) } else { Ok(()) }
+    }
+
+    /// `None` unless the log is tiered.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tiering(&self) -> Option<Tiering> {
+        self.streams.view().cold_state().tiering()
+    }
+
+    /// The records that only the backup has. Empty unless the log is tiered.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cold_lsns(&self) -> LsnRange {
+        self.streams.view().cold_lsns()
     }
 
     /// What recovery would have found at the last `open` or `refresh`. After [`Verdict::Damaged`]
@@ -310,6 +326,10 @@ impl StreamReader {
     /// # Errors
     /// The log or its directory cannot be read.
     pub fn first_lsn_within(&self, config: &Config) -> Result<Lsn, StreamError> {
+        // No limit of a tiered log deletes a record.
+        if self.tiering().is_some() {
+            return Ok(self.reader.range().start);
+        }
         let snapshot = self.reader.snapshot();
         let disk = &snapshot.disk;
         let failed = |error| ReadError::Io(IoFailure::new("list", &disk.describe(), error));

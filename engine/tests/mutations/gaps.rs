@@ -84,8 +84,8 @@ pub(super) const GAPS: &[Mutation] = &[
         what: "gaps: a missing live record looks like retention, or like the end",
         edits: &[(
             "streams/reading/missed.rs",
-            "Some(damage) if !may_be_discarded =>",
-            "Some(damage) if false && !may_be_discarded =>",
+            "Some(damage) => Err(damage.into()),",
+            "Some(_) => Ok(Scanned::Unexplained),",
         )],
         test: "all::streams::compacted::a_missing_live_record_is_damage",
     },

@@ -30,6 +30,8 @@ pub struct KnownExtent {
     pub complete_ms: u64,
     /// Whether the backup was found not to be restorable.
     pub is_broken: bool,
+    /// The archived end of a tiered log; otherwise 0.
+    pub archived_lsn: u64,
 }
 
 /// Identifies a backup by the log's lineage and the backup's URL.
@@ -114,6 +116,8 @@ impl BackupPlace {
             last_ms: fields.next()?.parse().ok()?,
             complete_ms: fields.next()?.parse().ok()?,
             is_broken: fields.next()?.parse().ok()?,
+            // Without this field, the digest follows.
+            archived_lsn: fields.next()?.strip_prefix('@').map_or(Ok(0), str::parse).ok()?,
         };
         (self.extent_entry(extent) == *entry).then_some(extent)
     }
@@ -136,8 +140,10 @@ impl BackupPlace {
     /// Encodes the entry for an extent. It ends with a digest of the values and of this backup's
     /// lineage and URL.
     fn extent_entry(&self, extent: KnownExtent) -> String {
-        let KnownExtent { end_lsn, last_ms, complete_ms, is_broken } = extent;
-        let values = format!("{EXTENT_PREFIX}{end_lsn}:{last_ms}:{complete_ms}:{is_broken}");
+        let KnownExtent { end_lsn, last_ms, complete_ms, is_broken, archived_lsn } = extent;
+        let archived = if archived_lsn > 0 { format!(":@{archived_lsn}") } else { String::new() };
+        let values =
+            format!("{EXTENT_PREFIX}{end_lsn}:{last_ms}:{complete_ms}:{is_broken}{archived}");
         format!("{values}:{}", digest(format!("{values} {}", self.0).as_bytes()))
     }
 }
@@ -194,10 +200,16 @@ mod tests {
         let directory = scratch.path();
         let url = BackupUrl::Directory("/one".into());
         let place = BackupPlace::new(7, &url);
-        let old = KnownExtent { end_lsn: 5, last_ms: 6, complete_ms: 7, is_broken: false };
+        let old = KnownExtent {
+            end_lsn: 5,
+            last_ms: 6,
+            complete_ms: 7,
+            is_broken: false,
+            archived_lsn: 0,
+        };
         assert!(!place.note_extent_in(directory, old).unwrap());
         place.note_in(directory).unwrap();
-        let new = KnownExtent { end_lsn: 81, is_broken: true, ..old };
+        let new = KnownExtent { end_lsn: 81, is_broken: true, archived_lsn: 40, ..old };
         for extent in [old, new] {
             assert!(place.note_extent_in(directory, extent).unwrap());
             assert_eq!(place.extent_in(directory), Some(extent));

@@ -181,7 +181,8 @@ impl CheckedRound<'_> {
 
 impl<'a> Round<'a> {
     /// Plans the round of a prune. `after_cut` is the manifest without what the prune deletes.
-    /// `None` if the checkpoint does not allow compaction.
+    /// `None` if the checkpoint does not allow compaction. In a tiered backup, a round without
+    /// objects then checks the checkpoint for the cut, if it has a usable table.
     pub(super) fn routine(
         store: &'a SpaceMaker<'a>,
         after_cut: &Outline,
@@ -197,7 +198,11 @@ impl<'a> Round<'a> {
             }
             read => read?,
         };
-        let Some(live) = live.filter(|live| live.is_compaction_on) else { return Ok(None) };
+        let Some(live) = live else { return Ok(None) };
+        let compacts = live.is_compaction_on;
+        if !compacts && !after_cut.sparse.is_tiered() {
+            return Ok(None);
+        }
         // After a restore, a consumer of the whole log must not miss a deletion.
         let end_lsn = Lsn::new(checkpoint.lsn).min(live.consumed_lsn);
         let last_round = LastRound::load(store)?;
@@ -209,7 +214,7 @@ impl<'a> Round<'a> {
             cut,
             live: live.records,
             gain: Gain::Third,
-            last_segment: span.last_segment_before(end_lsn),
+            last_segment: if compacts { span.last_segment_before(end_lsn) } else { 0 },
             start: span.start_place(),
             total_bytes: 0,
             owner_tag: after_cut.sparse.owner_tag(),

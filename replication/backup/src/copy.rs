@@ -7,7 +7,8 @@
 //! This file has the steps of a copy. `head` loads and saves the head of the manifest, which is the
 //! object `manifest.json`. `batches` copies the batches of the log, and `checkpoints` its
 //! checkpoints. `lease` keeps out a server that runs on a copy of this one's disk, and `slots`
-//! limits the uploads that run at the same time. `unsaved` copies for a recovery.
+//! limits the uploads that run at the same time. `tiering` keeps the backup of a tiered log
+//! whole. `unsaved` copies for a recovery.
 //!
 //! A span is a part of the log that the backup has without gaps. The horizon of a compacted object
 //! is the LSN of the checkpoint that decided which of its records were dead. A restore cannot
@@ -39,6 +40,7 @@ mod checkpoints;
 mod head;
 mod lease;
 mod slots;
+mod tiering;
 mod unsaved;
 
 use std::collections::BTreeSet;
@@ -53,6 +55,7 @@ use self::lease::Leaseholder;
 pub use self::lease::PeerWriters;
 use self::slots::UploadLimit;
 pub use self::slots::UploadSlots;
+use self::tiering::check_no_cold_records;
 use cairnlog_datadir::dates_ahead::DatesAhead;
 use cairnlog_datadir::wall_clock::now_ms;
 
@@ -396,7 +399,9 @@ impl Copier {
         self.delete_unlisted_objects(now_ms(), extras);
 
         let mut checkpoint = None;
-        if extras == ExtrasPolicy::Always || self.is_checkpoint_due() {
+        // The nodes drop no live segment until the backup has a tiered checkpoint.
+        let awaits_tiering = source.is_tiered() && !previous.is_tiered();
+        if extras == ExtrasPolicy::Always || awaits_tiering || self.is_checkpoint_due() {
             checkpoint = source.checkpoint()?;
             // Refresh the state, so that the records that the checkpoint covers are copied too.
             state = source.state()?;
@@ -502,8 +507,15 @@ impl Copier {
             if start.is_none_or(|start| disk_order(start.at) <= disk_order(end)) {
                 return Err(BackupError::Diverged(end.lsn));
             }
+            if manifest.is_tiered() {
+                // COPY-11.
+                return Err(BackupError::ColdRecords);
+            }
             // Retention has deleted records that were never copied, so a new span starts after the
             // gap.
+        }
+        if let Some(start) = start {
+            check_no_cold_records(source, start.at.lsn)?;
         }
         manifest.spans.push(Span::new(start));
         Ok(true)

@@ -129,6 +129,7 @@ mod tests {
             first_lsn: 1,
             parts,
             owner_tag: 0,
+            is_tiered: false,
         });
         let mut head = Head::new(manifest);
         head.pages.push(SpanPages { epochs: vec![page()], ..SpanPages::default() });

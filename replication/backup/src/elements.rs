@@ -208,6 +208,11 @@ pub(super) fn disk_order(position: LogPosition) -> (u64, u64) {
     (position.segment, position.offset)
 }
 
+/// Whether two positions are the same one of the same history.
+pub(super) fn is_same_place(one: LogPosition, other: LogPosition) -> bool {
+    disk_order(one) == disk_order(other) && one.lsn == other.lsn && one.link == other.link
+}
+
 /// Returns the log position after the elements in `bytes`, which start at `at`.
 pub(super) fn end_position(bytes: &[u8], at: LogPosition) -> Result<LogPosition, Fault> {
     let mut cursor = ElementCursor::new(bytes, at);

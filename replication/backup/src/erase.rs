@@ -26,6 +26,7 @@ use super::edit::{Change, Edited, Unlisted};
 use super::fetch::{read_checkpoint, read_outline, retry_if_busy};
 use super::forks::erase_forks;
 use super::free_space::SpaceMaker;
+use super::front::dead_front_end;
 use super::index::{Index, trim_index};
 use super::lacking::each_batch_of;
 use super::manifest::Manifest;
@@ -204,7 +205,11 @@ fn erase_once(
             // The log had no streams then, so no record was dead.
             return Ok(erased(manifest, lsn));
         };
-        let first_lsn = Lsn::new(checkpoint.first_lsn).min(lsn);
+        let first_lsn = if manifest.is_tiered() {
+            dead_front_end(store, &outline, checkpoint, observer)?
+        } else {
+            Lsn::new(checkpoint.first_lsn).min(lsn)
+        };
         let cut = Cut { checkpoint: checkpoint.clone(), first_lsn: Some(first_lsn) };
         let mut planned = Edited::of(store, outline.clone(), &Change::of_cut(&cut))?;
         // No object goes before the cut is stored: a repeated erasure has to replay them all.

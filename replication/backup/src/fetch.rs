@@ -10,7 +10,7 @@ use cairnlog_format::packed::{unpack_object, unpacked_bytes};
 use super::BackupError;
 use super::manifest::{Checkpoint, MANIFEST, MANIFEST_COPY, Manifest, ObjectRef, digest};
 use super::outline::Outline;
-use super::pages::{ATTEMPTS_MAX, PageCache, salvage_pages};
+use super::pages::{ATTEMPTS_MAX, IsEnough, Loaded, PageCache, salvage_pages};
 use super::parallel::{READERS_MAX, in_order};
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
 
@@ -42,7 +42,22 @@ pub(super) fn retry_if_busy<T>(
 /// # Errors
 /// As for [`read_manifest`].
 pub fn read_outline(store: &dyn Store) -> Result<Outline, BackupError> {
-    match PageCache::default().load(store, MANIFEST) {
+    outline_of(store, PageCache::default().load(store, MANIFEST))
+}
+
+/// Like [`read_outline`], but skips the old pages of a tiered log if the others are enough.
+pub(super) fn read_suffix(
+    store: &dyn Store,
+    is_enough: &mut IsEnough<'_>,
+) -> Result<Outline, BackupError> {
+    outline_of(store, PageCache::default().load_suffix(store, is_enough))
+}
+
+fn outline_of(
+    store: &dyn Store,
+    loaded: Result<Loaded, BackupError>,
+) -> Result<Outline, BackupError> {
+    match loaded {
         Ok(loaded) => Ok(loaded.outline),
         Err(BackupError::Missing) if store.head(MANIFEST_COPY)?.is_some() => Err(BackupError::Gone),
         Err(error) => Err(error),

@@ -20,7 +20,7 @@ mod view;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
-use cairnlog_engine::replica::LogStart;
+use cairnlog_engine::replica::{LogPosition, LogStart};
 use cairnlog_format::batch::EpochStart;
 
 use super::BackupError;
@@ -43,6 +43,9 @@ pub(super) enum History {
     },
     /// Both copies of the fork's list are lost.
     Damaged(Fork),
+    /// The fork leaves the present history before the pages that were read. The new history keeps
+    /// all up to there, so the fork stays as it is.
+    Unread(Fork),
 }
 
 /// The spans of a history, divided at a base.
@@ -56,18 +59,39 @@ impl History {
     pub(super) fn manifest(&self) -> Option<&Manifest> {
         match self {
             History::Intact { manifest, .. } => Some(manifest),
-            History::Damaged(_) => None,
+            History::Damaged(_) | History::Unread(_) => None,
         }
     }
 }
 
-/// Reads the histories of all forks of `present`, which must have all its entries.
+impl Fork {
+    /// The base, if it lies after this position.
+    pub(super) fn base_after(&self, position: LogPosition) -> Option<Base> {
+        self.base.filter(|base| disk_order(base.end) > disk_order(position))
+    }
+}
+
+impl Span {
+    /// Whether the shared part of a span has all earlier records that live at its end. A cut keeps
+    /// only those that live at the oldest checkpoint, and a compaction those at its horizon.
+    pub(super) fn has_live_records_of_end(&self) -> bool {
+        !self.lacks_checkpoint() && (self.start.is_none() || !self.checkpoints.is_empty())
+    }
+}
+
+/// Reads the histories of the forks of `present`, which must have all its entries, or all after
+/// `skipped_end`.
 pub(super) fn read_histories(
     store: &dyn Store,
     present: &Manifest,
+    skipped_end: Option<LogPosition>,
 ) -> Result<Vec<History>, BackupError> {
     let mut histories = Vec::new();
     for fork in &present.forks {
+        if skipped_end.is_some_and(|end| fork.base_after(end).is_none()) {
+            histories.push(History::Unread(fork.clone()));
+            continue;
+        }
         let Fork { owner_id, replaced_ms, .. } = *fork;
         histories.push(match read_list(store, fork) {
             Ok(list) => {
@@ -80,7 +104,8 @@ pub(super) fn read_histories(
     Ok(histories)
 }
 
-/// Stores the list of what `history` does not share with `head`, which must have all its entries.
+/// Stores the list of what `history` does not share with `head`. Both must have all their entries,
+/// or lack the same pages.
 pub(super) fn store_fork(
     store: &dyn Store,
     history: &History,
@@ -90,6 +115,7 @@ pub(super) fn store_fork(
         History::Intact { owner_id, replaced_ms, manifest } => (*owner_id, *replaced_ms, manifest),
         // The damage must neither stop a recovery nor vanish: readers report it until it expires.
         History::Damaged(fork) => return Ok(Fork { base: None, ..fork.clone() }),
+        History::Unread(fork) => return Ok(fork.clone()),
     };
     let base = manifest.common_base(&head.recent);
     let spans = match base {

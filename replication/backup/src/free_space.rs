@@ -8,7 +8,8 @@
 //! 2. what failed uploads have left, and replaced objects that wait for their deletion;
 //! 3. for the write of a manifest on a disk, its spare copy;
 //! 4. the objects before the cut, where the prune lets the backup begin, although the manifest
-//!    still lists them.
+//!    still lists them. A tiered backup keeps them: after an interruption, the next prune needs
+//!    them for its check, without which it cuts nothing (PRUNE-7).
 //!
 //! A bucket may count its usage late, or keep deleted objects as versions. The write then fails
 //! after all these steps, and a later prune completes the work. So a bucket keeps its spare
@@ -283,6 +284,9 @@ impl<'a> SpaceMaker<'a> {
         let may_take_spare = [MANIFEST, MANIFEST_COPY].contains(&name) && !error.is_full_bucket();
         if may_take_spare && delete_spare_manifest(self.store)? {
             return Ok(true);
+        }
+        if self.planned.outline.sparse.is_tiered() {
+            return Ok(false);
         }
         self.delete_expired(&mut state.expired_count)
     }

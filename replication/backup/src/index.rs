@@ -9,6 +9,8 @@
 //!      Test: `no_state_of_the_index_changes_a_result`.
 //!  BACKUPINDEX-2. The index takes no space that a copy or a prune may need.
 //!      Test: `a_full_backup_gets_no_index` in tests/backup_compaction/full.rs.
+//!  BACKUPINDEX-3. An entry is made only from content that the store has returned. The nodes of a
+//!      tiered log take it as proof that the object was read back. See [`Index::add`].
 //!
 //! Bounds: [`LOADED_FILES_MAX`] files.
 //! Crash: the entries since the last save are missing.
@@ -23,10 +25,10 @@ use super::deletion::delete_index_before;
 use super::elements::ElementCursor;
 use super::free_space::put_dispensable;
 use super::manifest::{INDEX, Manifest, Object, parse_hex};
-use super::store::Store;
+use super::store::{Store, StoreError};
 
 /// A file has the entries of this many segments.
-const FILE_SEGMENTS: u64 = 16;
+pub(super) const FILE_SEGMENTS: u64 = 16;
 /// Jobs go through the log in order, but their threads may be on both sides of a file's end.
 const LOADED_FILES_MAX: usize = 2;
 
@@ -52,11 +54,11 @@ impl<'a> Index<'a> {
 
     /// What an object contains. `None` if the caller has to read it.
     pub(super) fn get(&self, object: &Object) -> Option<Contents> {
-        let digest = parse_hex(object.content_digest())?;
-        self.with_file_of(object, |loaded| loaded.file.get(end_of(object), digest))
+        self.with_file_of(object, |loaded| entry_of(&loaded.file, object))
     }
 
-    /// Describes an object, whose content must have passed its digest. May save earlier entries.
+    /// Describes an object, whose content must have been downloaded, and have passed its digest
+    /// (BACKUPINDEX-3). May save earlier entries.
     pub(super) fn add(&self, object: &Object, content: &[u8]) {
         let Some(digest) = parse_hex(object.content_digest()) else { return };
         let Some(contents) = contents_of(object, content) else { return };
@@ -93,9 +95,8 @@ impl<'a> Index<'a> {
 impl LoadedFile {
     /// A file that cannot be read or decoded counts as empty (BACKUPINDEX-1).
     fn read(store: &dyn Store, first_segment: u64) -> LoadedFile {
-        let stored = store.get_content(&format!("{INDEX}/{}", file_name(first_segment)));
-        let may_overwrite = !stored.as_ref().is_err_and(|error| error.may_pass());
-        let file = stored.ok().flatten().and_then(|bytes| IndexFile::decode(&bytes));
+        let file = read_file(store, first_segment);
+        let may_overwrite = file.is_ok();
         LoadedFile {
             first_segment,
             file: file.unwrap_or_default(),
@@ -112,6 +113,23 @@ impl LoadedFile {
     }
 }
 
+/// A file that is missing, refused or corrupt is empty. Fails only if another try may succeed.
+pub(super) fn read_file(store: &dyn Store, first_segment: u64) -> Result<IndexFile, StoreError> {
+    match store.get_content(&format!("{INDEX}/{}", file_name(first_segment))) {
+        Err(error) if error.may_pass() => Err(error),
+        stored => Ok(stored
+            .ok()
+            .flatten()
+            .and_then(|bytes| IndexFile::decode(&bytes))
+            .unwrap_or_default()),
+    }
+}
+
+/// What an object contains, if the file of its segment tells.
+pub(super) fn entry_of(file: &IndexFile, object: &Object) -> Option<Contents> {
+    file.get(end_of(object), parse_hex(object.content_digest())?)
+}
+
 /// Deletes the files of the segments before a backup, also those that an older version has cut off.
 pub(super) fn trim_index(store: &dyn Store, manifest: &Manifest) {
     if let Some(span) = manifest.spans.first() {
@@ -123,7 +141,7 @@ pub(super) fn trim_index(store: &dyn Store, manifest: &Manifest) {
 }
 
 /// `None` if the content is malformed.
-fn contents_of(object: &Object, content: &[u8]) -> Option<Contents> {
+pub(super) fn contents_of(object: &Object, content: &[u8]) -> Option<Contents> {
     let mut contents = Contents::default();
     let mut cursor = ElementCursor::new(content, object.start);
     while let Some(element) = cursor.next().ok()? {
@@ -142,7 +160,7 @@ fn end_of(object: &Object) -> ObjectEnd {
     ObjectEnd { segment: object.end.segment, offset: object.end.offset }
 }
 
-fn first_segment_of_file(segment: u64) -> u64 {
+pub(super) fn first_segment_of_file(segment: u64) -> u64 {
     segment - segment % FILE_SEGMENTS
 }
 

@@ -49,7 +49,7 @@ pub fn lacking_records(
 /// Whether a restore to `end_lsn` may begin where a prune has cut the backup without regard to live
 /// records, as `prune --keep` did up to version 0.1.5. Such a cut is at the last segment that
 /// begins before the oldest checkpoint. At any other start, the log itself had dropped the earlier
-/// records.
+/// records. A tiered backup has all live records, wherever it begins.
 ///
 /// # Errors
 /// A page of the manifest cannot be read.
@@ -58,6 +58,9 @@ pub fn is_cut_at_checkpoint(
     outline: &Outline,
     end_lsn: Lsn,
 ) -> Result<bool, BackupError> {
+    if outline.sparse.is_tiered() {
+        return Ok(false);
+    }
     let first_span = outline.sparse.spans.first();
     let cut = first_span.filter(|span| span.start.is_some() && end_lsn <= span.end_place().lsn);
     let Some(oldest) = cut.and_then(|span| span.checkpoints.first()) else { return Ok(false) };
@@ -80,7 +83,9 @@ fn lacking_in_plan(
         return Ok(Vec::new());
     };
     let first_lsn = start.at.lsn;
-    if !read_checkpoint(store, newest, |content| LackingSearch::is_needed(content, first_lsn))? {
+    if newest.is_tiered
+        || !read_checkpoint(store, newest, |content| LackingSearch::is_needed(content, first_lsn))?
+    {
         return Ok(Vec::new());
     }
 

@@ -6,6 +6,8 @@
 //! - [`verify`] finds damaged objects, and [`prune`] deletes and compacts old objects. A server
 //!   with `ServerConfig::backup_keep_for` prunes by itself. The [`Manifest`] lists the objects in a
 //!   backup.
+//! - A node of a tiered log drops what its [`Archiver`] has found in the backup, and reads it
+//!   through a [`ColdReader`].
 //! - [`erase`] removes deleted records from a backup.
 //! - A [`Swap`] gives the backup to a recovered cluster. [`Heads`] lists the owners, and
 //!   [`open_history`] reads what a replaced one has left.
@@ -19,6 +21,8 @@
 #![forbid(unsafe_code)]
 
 mod addresses;
+mod archiver;
+mod cold;
 mod compact;
 mod copy;
 mod deletion;
@@ -29,6 +33,7 @@ mod fetch;
 mod folders;
 mod forks;
 mod free_space;
+mod front;
 mod history;
 mod index;
 mod lacking;
@@ -57,6 +62,8 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::Fault;
 
 pub use addresses::{BackupPlace, KnownExtent, repair_known_backups};
+pub use archiver::{ArchiveReading, Archiver};
+pub use cold::{ColdCache, ColdReader, ColdStats};
 pub use copy::{Copied, Copier, PeerWriters, Progress, UploadSlots};
 pub use erase::{BackupErasure, count_key, erase, erase_copied};
 pub use fetch::{read_manifest, read_outline};
@@ -70,7 +77,8 @@ pub use manifest::{
 };
 pub use outline::Outline;
 pub use owner::{
-    Heads, LogHead, NewLog, OwnedStore, Standing, Swap, SwapOptions, read_standing, shared_end,
+    Heads, LogHead, NewLog, OwnedStore, Standing, Swap, SwapOptions, can_share_cold_records,
+    read_standing, shared_end,
 };
 pub use plan::Restorable;
 pub use presence::has_backup;
@@ -116,7 +124,7 @@ pub enum BackupError {
         "the backup's `manifest.json` has disappeared from this location. Check that the backup \
          disk is mounted, and that all nodes can access it. If only the manifest is missing, \
          restore it (`manifest-copy.json` is an older copy). To start a new backup, use another \
-         location"
+         location. A tiered log cannot start one: its old records are only in that backup"
     )]
     Gone,
     /// The backup belongs to a different log, which has this id.
@@ -129,9 +137,18 @@ pub enum BackupError {
     /// `promote --force`.
     #[error(
         "the backup at this location was made before this log was restored, rolled back or \
-         recovered with `promote --force`: keep that backup, and use another location from now on"
+         recovered with `promote --force`: keep that backup, and use another location from now on. \
+         But if the log is tiered, its old records are only in that backup: keep the location, and \
+         run `cairnlog recover --from-directory`"
     )]
     AnotherLineage,
+    /// The log is tiered, and the backup at this address does not reach the records that it has.
+    #[error(
+        "this log is tiered, so its old records are only in its old backup, and a backup at this \
+         location would lack them. Copy the whole bucket or directory of the old backup to this \
+         location, or set the old location again"
+    )]
+    ColdRecords,
     /// A recovery has given the backup to another cluster.
     #[error(
         "`cairnlog recover` has replaced this cluster, and the backup now belongs to the recovered \
@@ -155,9 +172,21 @@ pub enum BackupError {
         "the log and the backup have diverged: the backup ends at LSN {0} with a record that is \
          not in the log. Either a clone of this server (a copy of its disk) has written to the \
          backup, or this server runs on an older copy of its disk. Stop any clone, and back up to \
-         another location"
+         another location. A tiered log must keep its location: run `cairnlog recover` instead"
     )]
     Diverged(Lsn),
+    /// The backup of a tiered log does not have this node's history up to this LSN.
+    #[error(
+        "the backup at this location lacks this node's records before LSN {0}. If the location has \
+         changed, it must hold a copy of the old backup"
+    )]
+    LacksColdRecords(Lsn),
+    /// A recovered log has its records before this LSN only in the backup, which has lost them.
+    #[error(
+        "the log is tiered, and lacks the records before LSN {0}. The backup no longer has them as \
+         they were where the two histories diverge: recover with the backup as the source"
+    )]
+    UnsharedColdRecords(Lsn),
     /// Version 0.1.0 deleted the first records of the log, and did not store where it starts now.
     #[error(
         "cannot back up this log yet: version 0.1.0 deleted its oldest records without recording \
@@ -195,7 +224,7 @@ pub enum BackupError {
     #[error(
         "nothing was deleted or compacted: the checkpoint at LSN {0} in the backup differs from \
          the records before it. Run `cairnlog verify` on the nodes, keep this backup, and back up \
-         to another location"
+         to another location. A tiered log must keep its location, where its old records are"
     )]
     TableDiffers(Lsn),
     /// Compaction has stopped before it replaced an object.

@@ -132,13 +132,16 @@ pub struct Checkpoint {
     pub lsn: u64,
     /// When the snapshot was taken, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The oldest record that the log kept when the checkpoint was copied.
+    /// The oldest record that the log kept when the checkpoint was copied, also as a cold one.
     pub first_lsn: u64,
     /// The size in bytes and the digest of each part. A part is stored as one object.
     pub parts: Vec<(u64, String)>,
     /// Identifies the owner that has written the parts; 0 before the first recovery.
     #[serde(default, skip_serializing_if = "is_untagged")]
     pub owner_tag: u32,
+    /// Whether its table of streams says that the log is tiered.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_tiered: bool,
 }
 
 fn is_untagged(owner_tag: &u32) -> bool {
@@ -343,6 +346,13 @@ impl Manifest {
         }
     }
 
+    /// Whether the nodes may have dropped live records, which only this backup has then.
+    #[must_use]
+    pub fn is_tiered(&self) -> bool {
+        let newest = self.spans.iter().rev().find_map(|span| span.checkpoints.last());
+        newest.is_some_and(|checkpoint| checkpoint.is_tiered)
+    }
+
     /// The position after the last copied batch; `None` before the first.
     #[must_use]
     pub fn end_place(&self) -> Option<LogPosition> {
@@ -467,7 +477,8 @@ pub(super) mod tests {
         let started = EpochEntry::new(Epoch::new(1), Lsn::FIRST, (1, 4096), start);
         manifest.spans[0].epochs.push(started);
         let parts = vec![(7, digest(b"x"))];
-        let checkpoint = Checkpoint { lsn: 9, time_ms: 1, first_lsn: 1, parts, owner_tag: 0 };
+        let checkpoint =
+            Checkpoint { lsn: 9, time_ms: 1, first_lsn: 1, parts, owner_tag: 0, is_tiered: false };
         manifest.spans[0].checkpoints.push(checkpoint);
         let at = position(5, 4096, 40);
         manifest.spans.push(Span::new(Some(LogStart { at, time_ms: 3, started })));

@@ -24,7 +24,7 @@ use cairnlog_engine::replica::LogPosition;
 
 use super::BackupError;
 use super::elements::disk_order;
-use super::manifest::{Checkpoint, Manifest, Object, PageId, Span, object_lines, segment_in};
+use super::manifest::{Checkpoint, Head, Manifest, Object, PageId, Span, object_lines, segment_in};
 use super::parallel::in_order;
 use super::store::Store;
 pub(super) use page::Page;
@@ -44,6 +44,33 @@ pub struct Outline {
     expanded: Pages,
     /// The name of the manifest that lists the pages.
     head_name: &'static str,
+    /// Set only for a recovery. `sparse` then has nothing of these pages, not even landmarks.
+    pub(super) skipped: Option<Skipped>,
+    /// Whether a recovery has moved the `first_lsn` of the tiered checkpoints up to them.
+    pub(super) is_shortened: bool,
+}
+
+/// The oldest pages of a span, which were not read (see `PageCache::load_suffix`).
+#[derive(Clone, Debug)]
+pub(super) struct Skipped {
+    pub(super) span_index: usize,
+    pub(super) objects: Vec<PageId>,
+    pub(super) checkpoints: Vec<PageId>,
+    /// The end of their last object, and the page that continues there.
+    pub(super) end: LogPosition,
+    pub(super) next_page: PageId,
+    /// None of their objects has a later horizon.
+    pub(super) horizon_lsn: Lsn,
+}
+
+impl Skipped {
+    /// Lists the pages again, in a head that continues them.
+    pub(super) fn put_back(&self, head: &mut Head) {
+        let pages = &mut head.pages[self.span_index];
+        pages.objects = [&self.objects[..], &pages.objects[..]].concat();
+        pages.checkpoints = [&self.checkpoints[..], &pages.checkpoints[..]].concat();
+        pages.horizon_lsn = pages.horizon_lsn.max(self.horizon_lsn.get());
+    }
 }
 
 /// Consecutive objects of a span.
@@ -61,7 +88,14 @@ impl<F: Fn(LogPosition, LogPosition) -> bool + Copy> Wanted for F {}
 
 impl Outline {
     pub(super) fn new(sparse: Manifest, abridged: Pages, head_name: &'static str) -> Outline {
-        Outline { sparse, abridged, expanded: Pages::new(), head_name }
+        Outline {
+            sparse,
+            abridged,
+            expanded: Pages::new(),
+            head_name,
+            skipped: None,
+            is_shortened: false,
+        }
     }
 
     /// The manifest without most of its old objects. Each span has its first and its last one, and

@@ -22,7 +22,7 @@ use super::logs::logs_in;
 use super::manifest::{Fork, Head, Lease, MANIFEST, MANIFEST_COPY, NO_LINEAGE, Owner};
 use super::store::{Store, Version};
 pub use guard::OwnedStore;
-pub use sharing::shared_end;
+pub use sharing::{can_share_cold_records, shared_end};
 pub use swap::{NewLog, Swap, SwapOptions};
 
 /// What a lineage of log 1 is to a backup.

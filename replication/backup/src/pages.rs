@@ -3,7 +3,7 @@
 //! objects are abridged to a few entries.
 //!
 //! `writing` moves entries into pages, `removal` deletes pages, `salvage` does without lost ones,
-//! and `tail` reads only those after a cursor.
+//! `tail` reads only those after a cursor, and `suffix` only those that a recovery needs.
 //!
 //! Invariants, with their tests in pages/tests.rs
 //!  BACKUPPAGE-1. A page is stored before a head lists it, and never changes.
@@ -15,6 +15,7 @@
 
 mod removal;
 mod salvage;
+mod suffix;
 mod tail;
 #[cfg(test)]
 #[cfg(feature = "sim")]
@@ -27,13 +28,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::BackupError;
 use super::elements::disk_order;
 use super::manifest::{CONTRADICTION, Head, PageId, PageTexts, objects_in};
-use super::outline::{Outline, Page, Pages};
+use super::outline::{Outline, Page, Pages, Skipped};
 use super::parallel::in_order;
 use super::store::{Store, StoreError, Version};
 pub(super) use removal::{
     delete_removed, delete_unlisted_pages, fold_removed, fold_unlisted, store_removal_lists,
 };
 pub(super) use salvage::{describe_object, salvage_pages};
+pub(super) use suffix::IsEnough;
 pub(super) use tail::{Cursor, Tail};
 pub(super) use writing::PageWriter;
 use writing::count_mergeable_pages;
@@ -123,8 +125,20 @@ impl PageCache {
 
     /// Joins a head and its pages, which must have been read.
     fn outline(&self, head: &Head, head_name: &'static str) -> Result<Outline, BackupError> {
+        self.outline_after(None, head, head_name)
+    }
+
+    /// Like [`PageCache::outline`], for a head from which the `skipped` pages were taken.
+    fn outline_after(
+        &self,
+        skipped: Option<Skipped>,
+        head: &Head,
+        head_name: &'static str,
+    ) -> Result<Outline, BackupError> {
         let mut abridged = Pages::new();
         let sparse = head.join(&self.texts, &mut |id, start| {
+            let preceding = skipped.as_ref().filter(|skipped| skipped.next_page == id);
+            let start = preceding.map_or(start, |skipped| skipped.end);
             if let Some(text) = self.texts.get(&id) {
                 return objects_in(text, start);
             }
@@ -132,7 +146,9 @@ impl PageCache {
             let landmarks = page.landmarks.clone();
             abridged.insert(disk_order(start), page).is_none().then_some(landmarks)
         })?;
-        Ok(Outline::new(sparse, abridged, head_name))
+        let mut outline = Outline::new(sparse, abridged, head_name);
+        outline.skipped = skipped;
+        Ok(outline)
     }
 
     fn read(

@@ -227,7 +227,8 @@ impl Manifest {
     }
 
     /// The cut that keeps what is needed to restore to the newest `count` checkpoints or later, and
-    /// to any time from `kept_ms` on. `None` if the backup has no checkpoint.
+    /// to any time from `kept_ms` on. `None` if the backup has no checkpoint. In a tiered backup,
+    /// the caller replaces [`Cut::first_lsn`] by the end of the dead front.
     pub(super) fn cut_for(&self, kept_ms: Option<u64>, count: usize) -> Option<Cut> {
         let checkpoints: Vec<_> = self.spans.iter().flat_map(|span| &span.checkpoints).collect();
         let mut oldest_kept = checkpoints.len().saturating_sub(count);
@@ -274,7 +275,7 @@ mod tests {
 
     fn checkpoint(lsn: u64, first_lsn: u64) -> Checkpoint {
         let parts = vec![(1, "0".repeat(32))];
-        Checkpoint { lsn, time_ms: 1000 * lsn, first_lsn, parts, owner_tag: 0 }
+        Checkpoint { lsn, time_ms: 1000 * lsn, first_lsn, parts, owner_tag: 0, is_tiered: false }
     }
 
     fn sample() -> Manifest {

@@ -17,6 +17,8 @@
 //!  PRUNE-5. A dry run makes the same checks. Test: `a_dry_run_refuses_a_wrong_checkpoint`.
 //!  PRUNE-6. A prune keeps every record that the log had at the oldest checkpoint that stays.
 //!      Test: `a_prune_by_checkpoints_spares_live_records`.
+//!  PRUNE-7. A tiered backup is cut only by a checkpoint that has passed the check, also in the
+//!      case of PRUNE-4. Test: `a_tiered_backup_is_not_cut_without_a_check`.
 
 use std::fmt;
 use std::time::Duration;
@@ -28,6 +30,7 @@ use super::compact::{CheckedRound, Compacted, Observer, Round, busy_if_replaced,
 use super::edit::{Change, Edited, edit_manifest};
 use super::forks::expire_forks;
 use super::free_space::{SpaceMaker, sweep_if_full};
+use super::front::dead_front_end;
 use super::index::trim_index;
 use super::logs::logs_in;
 use super::manifest::{Fork, MANIFEST, Manifest};
@@ -87,6 +90,7 @@ pub struct Unfinished {
     cause: BackupError,
     /// The number of objects that were skipped. `None` if the compaction has not begun.
     objects: Option<u64>,
+    is_tiered: bool,
 }
 
 impl fmt::Display for Unfinished {
@@ -104,6 +108,10 @@ impl fmt::Display for Unfinished {
             }
             BackupError::Store(_) => {
                 "Compaction reads objects of any age, so exclude the backup from the lifecycle rule"
+            }
+            _ if self.is_tiered => {
+                "If the next prune reports this again, restore the object from a version that the \
+                 store keeps. The log is tiered, so it must keep this location"
             }
             _ => {
                 "If the next prune reports this again, restore the object from a version that the \
@@ -263,7 +271,7 @@ fn prune_log(
     if mode != Mode::DryRun {
         sweep_if_full(store)?;
     }
-    let planned = plan_cut(store, &outline, policy)?;
+    let planned = plan_cut(store, &outline, policy, observer)?;
     let is_expired = |fork: &&Fork| policy.expires(fork, planned.as_ref().map(|it| &it.cut));
     let forks: Vec<_> = outline.sparse.forks.iter().filter(is_expired).cloned().collect();
     let is_swapped = outline.sparse.is_swapped();
@@ -272,10 +280,10 @@ fn prune_log(
             .map_err(|error| store.explain(error))?,
         None => LogPrune::unchanged(outline),
     };
-    if let Some(Unfinished { cause, objects }) = report.unfinished.take() {
-        match store.explain(cause) {
+    if let Some(unfinished) = report.unfinished.take() {
+        match store.explain(unfinished.cause) {
             BackupError::Replaced => return Err(BackupError::Replaced),
-            cause => report.unfinished = Some(Unfinished { cause, objects }),
+            cause => report.unfinished = Some(Unfinished { cause, ..unfinished }),
         }
     }
     if is_swapped && mode != Mode::DryRun {
@@ -293,6 +301,7 @@ fn cut_and_compact(
     mode: Mode,
     observer: &mut Observer<'_>,
 ) -> Result<LogPrune, BackupError> {
+    let is_tiered = outline.sparse.is_tiered();
     let change = Change::of_cut(&cut);
     let planned = Edited::of(store, outline.clone(), &change)?;
     let space_maker = SpaceMaker::new(store, &planned);
@@ -305,13 +314,17 @@ fn cut_and_compact(
             Ok(checked) => round = checked,
             Err(cause) if unreadable_name(&cause).is_some() => {
                 let cuts = cuts_without_check(&planned, &cut, &cause);
-                report.unfinished = Some(Unfinished { cause, objects: None });
+                report.unfinished = Some(Unfinished { cause, objects: None, is_tiered });
                 if !cuts {
                     return Ok(LogPrune { outline, ..report });
                 }
             }
             Err(error) => return Err(error),
         }
+    }
+    if is_tiered && round.is_none() {
+        // PRUNE-7.
+        return Ok(LogPrune { outline, ..report });
     }
 
     if mode != Mode::DeleteUnnamed {
@@ -329,7 +342,7 @@ fn cut_and_compact(
         report.pruned.compacted_objects = objects;
         report.pruned.compaction_freed_bytes = freed_bytes;
         report.unfinished =
-            obstacle.map(|cause| Unfinished { cause, objects: Some(skipped_objects) });
+            obstacle.map(|cause| Unfinished { cause, objects: Some(skipped_objects), is_tiered });
     } else if !planned.unlisted.is_empty() {
         // The deletions are not interrupted, because the manifest has already changed.
         let progress = &mut |current| _ = observer(current);
@@ -354,6 +367,7 @@ fn plan_cut(
     store: &dyn Store,
     outline: &Outline,
     policy: Policy,
+    observer: &mut Observer<'_>,
 ) -> Result<Option<PlannedCut>, BackupError> {
     let recent_lsn = match policy.since_ms {
         Some(since_ms) => first_recent_end(store, outline, since_ms)?.get(),
@@ -364,7 +378,14 @@ fn plan_cut(
     let count = policy.checkpoints.max(recent_count + 1);
     let Some(cut) = outline.sparse.cut_for(policy.since_ms, count) else { return Ok(None) };
     let kept_forks = outline.sparse.forks.iter().filter(|fork| !policy.expires(fork, Some(&cut)));
-    let Some(cut) = outline.sparse.limit_cut(cut.clone(), kept_forks) else { return Ok(None) };
+    let Some(mut limited) = outline.sparse.limit_cut(cut.clone(), kept_forks.clone()) else {
+        return Ok(None);
+    };
+    if outline.sparse.is_tiered() && limited.first_lsn.is_some() {
+        limited.first_lsn = Some(dead_front_end(store, outline, &limited.checkpoint, observer)?);
+    }
+    // The dead front may reach the base of a fork.
+    let Some(cut) = outline.sparse.limit_cut(limited, kept_forks) else { return Ok(None) };
     // Compaction makes a restore to a time before the checkpoint impossible. In a young backup,
     // even the oldest checkpoint is too recent for that (PRUNE-2).
     let is_old_enough = policy.since_ms.is_none_or(|since_ms| cut.checkpoint.time_ms <= since_ms)
@@ -372,7 +393,7 @@ fn plan_cut(
     Ok(Some(PlannedCut { cut, is_old_enough }))
 }
 
-/// The compaction that goes with a cut. `None` if compaction is off, or nothing would change.
+/// The compaction that goes with a cut. `None` if the cut has none, or nothing would change.
 fn checked_round<'a>(
     space_maker: &'a SpaceMaker<'a>,
     outline: &Outline,

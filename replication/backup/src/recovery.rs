@@ -8,7 +8,7 @@ use std::path::Path;
 use cairnlog_engine::replica::{DirectoryReader, Identity};
 use cairnlog_engine::{Lsn, Verdict};
 
-pub use super::restore::{BackupExtent, backup_extents};
+pub use super::restore::{BackupExtent, backup_extents, recovery_extents};
 use super::{Heads, Owner};
 pub use cairnlog_datadir::lineage::directories::{move_logs_back, parked_logs_path};
 use cairnlog_datadir::lineage::{LineageError, only_member_of};

@@ -5,6 +5,8 @@
 //! subdirectory [`UNFINISHED`], and `survey` describes it meanwhile. Its files are then moved into
 //! the target `directory`, the superblock last, so that nothing can open a partly restored log.
 //!
+//! In a recovery, `suffix` leaves the old records of a tiered log in the backup.
+//!
 //! A server may have several logs. Each of them stores the list of logs, which omits log 1.
 //!
 //! Invariants
@@ -36,6 +38,7 @@ pub(super) mod select;
 #[cfg(feature = "sim")]
 mod simulated;
 mod space;
+mod suffix;
 mod survey;
 mod thin;
 
@@ -45,6 +48,7 @@ use std::sync::Arc;
 
 use build::{Builder, Built};
 use cairnlog_datadir::lineage::go_on_alone;
+use cairnlog_datadir::tiering::{request_end, withdraw_end};
 use cairnlog_engine::disk::sync_directory;
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::replica::DirectoryReader;
@@ -52,10 +56,11 @@ use cairnlog_engine::streams::LogList;
 use cairnlog_engine::{LogReader, Lsn, LsnRange, setters};
 use cairnlog_protocol::node_id::NodeId;
 
-use super::fetch::{if_usable, is_manifest_damaged, read_intact, read_outline, salvage_outline};
+use super::fetch::{
+    if_usable, is_manifest_damaged, read_intact, read_outline, read_suffix, salvage_outline,
+};
 use super::logs::{LogStore, directories, directory_of, logs_in};
 use super::manifest::{MANIFEST, Manifest, ObjectRef, Span};
-use super::omitted::load_listing;
 use super::outline::{Outline, Pages};
 use super::store::Store;
 use super::{BackupError, Progress};
@@ -66,7 +71,7 @@ use directory::{
 };
 pub use error::RestoreError;
 use error::{compacted_error, to_log_error, unavailable_error};
-pub use extent::{BackupExtent, backup_extents};
+pub use extent::{BackupExtent, backup_extents, recovery_extents};
 use job::Job;
 pub(super) use select::first_batch_since;
 pub use select::first_record_ms;
@@ -76,6 +81,7 @@ pub use simulated::restore_first_log_on;
 #[cfg(feature = "sim")]
 pub use simulated::restore_on;
 use space::{Layout, choose_layout};
+use suffix::load_for;
 use survey::Survey;
 
 /// The maximum number of attempts to build a log while a running backup replaces objects.
@@ -104,6 +110,10 @@ pub struct RestoreOptions {
     pub salvages: bool,
     /// Plan as if at most this much space were free. Default: `None`.
     pub free_bytes_max: Option<u64>,
+    /// For a recovery, which goes on to own this backup: a tiered log stays tiered, and gets only
+    /// the segments from its checkpoint on. Default: false.
+    #[doc(hidden)]
+    pub keeps_tiering: bool,
 }
 
 impl Default for RestoreOptions {
@@ -113,6 +123,7 @@ impl Default for RestoreOptions {
             node: NodeId::FIRST,
             salvages: false,
             free_bytes_max: None,
+            keeps_tiering: false,
         }
     }
 }
@@ -172,6 +183,8 @@ pub struct Restored {
     pub refused_listing: Option<String>,
     /// The list of logs that the log stores.
     list: Arc<LogList>,
+    /// The LSN of the operation `tier`, if the log is tiered.
+    tiering_lsn: Option<Lsn>,
 }
 
 impl Restored {
@@ -197,6 +210,7 @@ impl Restored {
             has_salvaged_manifest: false,
             refused_listing: None,
             list: Arc::default(),
+            tiering_lsn: None,
         }
     }
 
@@ -259,8 +273,7 @@ pub fn restore(
     options: RestoreOptions,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored, RestoreError> {
-    let load = if options.salvages { salvage_outline } else { read_outline };
-    let Manifest { log_id, cell, .. } = load(store)?.sparse;
+    let Manifest { log_id, cell, .. } = read_first_log(store, options)?.sparse;
     let is_server = cell.is_none();
     let has_salvaged_manifest = options.salvages && has_damaged_manifest(store)?;
     let finished = directory.join(FINISHED);
@@ -275,7 +288,7 @@ pub fn restore(
         let empty_logs = build_empty_logs(store, log_id, &unfinished, &built, &mut meter)?;
         built.extend(empty_logs);
         if is_server {
-            prepare_for_serving(&unfinished, &built, options.node)?;
+            prepare_for_serving(&unfinished, &built, options)?;
         }
         std::fs::rename(&unfinished, &finished)?;
         sync_directory(directory)?;
@@ -310,6 +323,17 @@ pub fn restore(
         main_log.log = log_number_in(&main_log.list, log_id);
     }
     Ok(Restored { logs, has_salvaged_manifest, ..main_log })
+}
+
+/// The manifest of log 1, which a recovery need not read whole.
+fn read_first_log(store: &dyn Store, options: RestoreOptions) -> Result<Outline, BackupError> {
+    if options.salvages {
+        salvage_outline(store)
+    } else if options.keeps_tiering {
+        read_suffix(store, &mut |_| Ok(true))
+    } else {
+        read_outline(store)
+    }
 }
 
 fn log_id_in(directory: &Path) -> Result<u128, RestoreError> {
@@ -422,9 +446,10 @@ fn reload_manifests(
     name: &str,
 ) -> Result<bool, BackupError> {
     let mut was_replaced = false;
-    for SelectedLog { log, outline, .. } in selected {
+    for SelectedLog { log, outline, end_lsn, .. } in selected {
         let store = LogStore::new(store, *log);
-        let Some(current) = if_usable(load_listing(&store, options.salvages))? else { continue };
+        let options = options.with_target(Target::Lsn(*end_lsn));
+        let Some(current) = if_usable(load_for(&store, options))? else { continue };
         let was_listed = match outline.lists(&store, name) {
             // The page that may have listed it is gone.
             Err(BackupError::Busy) => true,
@@ -440,15 +465,22 @@ fn reload_manifests(
     Ok(was_replaced)
 }
 
-/// Makes `node` the only member of a new cluster in each log.
+/// Makes the node the only member of a new cluster in each log. A full copy of a tiered log gets
+/// the request to end its tiering.
 fn prepare_for_serving(
     folder: &Path,
     built: &[Restored],
-    node: NodeId,
+    options: RestoreOptions,
 ) -> Result<(), RestoreError> {
-    for Restored { log, .. } in built {
+    for Restored { log, tiering_lsn, .. } in built {
         let folder = directory_of(folder, *log);
-        go_on_alone(&folder, Some(node), false).map_err(to_log_error)?;
+        go_on_alone(&folder, Some(options.node), false).map_err(to_log_error)?;
+        match tiering_lsn {
+            Some(lsn) if !options.keeps_tiering => request_end(&folder, *lsn)?,
+            // An interrupted restore may have left a request.
+            Some(_) => withdraw_end(&folder)?,
+            None => {}
+        }
     }
     Ok(())
 }

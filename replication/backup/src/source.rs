@@ -123,6 +123,12 @@ pub trait Source {
         Ok(None)
     }
 
+    /// Whether the log is known to be tiered, without a read. A continuous backup then copies each
+    /// new checkpoint, until it has a tiered one. Nothing else depends on the result.
+    fn is_tiered(&self) -> bool {
+        false
+    }
+
     /// The time of the clock that dates the records, in milliseconds since 1970. By default, that
     /// of this machine.
     fn now_ms(&self) -> u64 {

@@ -155,7 +155,7 @@ impl StoreError {
     }
 
     /// Whether another try may succeed. Such an error says nothing about what the store contains.
-    pub(super) fn may_pass(&self) -> bool {
+    pub fn may_pass(&self) -> bool {
         // The response to a HEAD request has only a status.
         let is_forbidden = self.is_refusal() || self.reason.contains("403 Forbidden");
         let is_unsupported = [NO_LISTING, "NotImplemented", "MethodNotAllowed"]

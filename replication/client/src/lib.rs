@@ -43,6 +43,7 @@ pub use status::report::{
     TokenFileStatus,
 };
 pub use status::streams::{CompactionProgress, SlowConsumer, StreamsStatus, TransactionStatus};
+pub use status::tiering::{ColdReads, TieringStatus};
 pub use transport::{
     CertificateStatus, CongestionControl, PeerLink, TransportError, certificates_in,
 };

@@ -7,6 +7,7 @@
 //! | [`producers`] | the table that recognizes retried appends, in checkpoints |
 //! | [`lineage_file`], [`dates_ahead`] | small files, each a [`checked_file`] |
 //! | [`majority_wait`], [`expiry_pause`] | empty files that protect a log after a restore |
+//! | [`tiering`] | whether a log is tiered, and the file that ends that after a restore |
 //! | [`lineage`] | rollback, and recovery after the loss of most nodes |
 //! | [`storage_error`], [`wall_clock`] | how the log fails, and the time |
 //!
@@ -30,4 +31,5 @@ pub mod producers;
 #[allow(dead_code, unreachable_pub, reason = "the simulated cluster uses all of it")]
 mod random;
 pub mod storage_error;
+pub mod tiering;
 pub mod wall_clock;

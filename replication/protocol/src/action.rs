@@ -125,7 +125,8 @@ pub struct SnapshotChunk {
 pub enum Lookup {
     /// Looks up the log position at a segment and offset, if a batch ends there. Result:
     /// [`Node::handle_position`](super::node::Node::handle_position), or
-    /// [`Node::handle_gap_found`](super::node::Node::handle_gap_found) inside a gap.
+    /// [`Node::handle_gap_found`](super::node::Node::handle_gap_found) inside a gap. If the peer
+    /// is far behind a tiered log, the result may be that of [`Lookup::Checkpoint`] instead.
     Position {
         /// The replica that needs the log from there.
         peer: NodeId,

@@ -102,8 +102,7 @@ impl Node {
         let start = inbound.start();
         self.durable = start;
         if inbound.starts_with_checkpoint() {
-            // The sender has trimmed the records before the start, and replicas trim only committed
-            // records.
+            // A snapshot omits only committed records.
             self.commit(start.lsn.max(self.commit_lsn));
         }
         self.send(from, Message::Ready { flow });

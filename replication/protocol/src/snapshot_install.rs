@@ -6,6 +6,9 @@
 //! the offered position replaces the old one. `Replica::begin_anew` refuses to drop records that
 //! the sender's log contains. An interrupted transfer resumes (`partial_checkpoint`).
 //!
+//! The sender of a tiered log may offer a later start, and so omit its archived segments. The
+//! driver decides that.
+//!
 //! The exchange is the start of a flow: one transfer of the log to one peer. The same chunks also
 //! bring a checkpoint that the receiver needs before compacted batches. Its LSN is called the
 //! horizon, and the receiver then keeps its log (`gaps`).
@@ -17,8 +20,8 @@
 //!   `a_log_starts_anew_after_the_whole_checkpoint`, `a_candidate_installs_a_checkpoint_and_leads`.
 //! - SNAPSHOT-2. The receiver acknowledges nothing, and does not report itself ready, before its
 //!   log has started anew. Same tests.
-//! - SNAPSHOT-3. A replica is offered a checkpoint only if its log diverges before the start of the
-//!   sender's log. Test: `a_checkpoint_is_offered_only_if_needed`.
+//! - SNAPSHOT-3. A replica is offered a checkpoint only if its log diverges before the offered
+//!   start. Test: `a_checkpoint_is_offered_only_if_needed`.
 //! - SNAPSHOT-4. A replica that missed more epochs than a summary contains gets the missing
 //!   records, not a checkpoint. Test: `many_missed_epochs_need_no_checkpoint`.
 //! - SNAPSHOT-5. A candidate that installs a checkpoint leads only after it has every record that
@@ -48,7 +51,7 @@ layout! {
     /// start.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Offer {
-        /// Where the sender's log starts.
+        /// Where the sender's log starts, or where its archived segments end.
         pub beginning: LogStart,
         /// LSN of the sender's newest checkpoint. It is committed, and not before the start of the
         /// log.
@@ -103,7 +106,7 @@ impl Node {
             self.restart_flow(peer, own_summary);
             return;
         };
-        // A checkpoint helps only a log that diverges before the start of this one (SNAPSHOT-3).
+        // A checkpoint helps only a log that diverges before the offered start (SNAPSHOT-3).
         if lookup.at >= SegmentOffset::of(&offer.beginning.at) {
             self.act(Action::Notice(Notice::TooFarBehind(peer)));
             return;

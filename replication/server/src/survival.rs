@@ -72,6 +72,7 @@ pub(crate) struct Cut {
 /// The LSNs of the leader's log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Records {
+    /// The oldest record on the leader's disk.
     pub(crate) first_lsn: u64,
     /// The end of the records that were acknowledged at any level.
     pub(crate) acknowledged_lsn: u64,

@@ -9,6 +9,7 @@ use cairnlog_backup::{
 };
 use cairnlog_engine::Lsn;
 
+use super::tiered::keep_stream;
 use super::{Fixture, MARKER, failing_after, files_in, prune_all, store_at};
 
 const BLOCK_BYTES: u64 = 4096;
@@ -183,6 +184,15 @@ fn a_spare_manifest_keeps_a_full_backup_whole_at_every_step() {
             }
         }
     }
+}
+
+#[test]
+fn a_full_tiered_backup_keeps_all_that_it_lists() {
+    let fixture = Fixture::tiered();
+    fixture.add_dead_front(keep_stream);
+    let full = Limited { capacity_bytes: 0, ..Limited::with_free_bytes(&fixture.backup(), 0) };
+    assert!(matches!(prune_all(&full), Err(BackupError::Store(error)) if error.is_full()));
+    assert!(fixture.manifest().all().all(|(name, ..)| fixture.backup().join(name).exists()));
 }
 
 #[test]

@@ -152,7 +152,7 @@ impl Source for Flipped {
 }
 
 /// Copies a checkpoint with a flipped bit.
-fn back_up_wrong_checkpoint(fixture: &Fixture) {
+pub(super) fn back_up_wrong_checkpoint(fixture: &Fixture) {
     fixture.fill("later", 1);
     fixture.log.checkpoint().unwrap();
     let mut copier = Copier::new(Arc::clone(&fixture.store));
@@ -161,7 +161,7 @@ fn back_up_wrong_checkpoint(fixture: &Fixture) {
 }
 
 #[track_caller]
-fn assert_prune_refuses_checkpoint(fixture: &Fixture) {
+pub(super) fn assert_prune_refuses_checkpoint(fixture: &Fixture) {
     let before = files_in(&fixture.backup());
     let error = prune_all(&*fixture.store).unwrap_err();
     assert!(matches!(error, BackupError::TableDiffers(lsn) if lsn == fixture.end_lsn()), "{error}");

@@ -28,7 +28,11 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     },
     Mutation {
         what: "backups: a prune compacts although compaction is off",
-        edits: &[("backup/src/compact.rs", "live.filter(|live| live.is_compaction_on)", "live")],
+        edits: &[(
+            "backup/src/compact.rs",
+            "compacts = live.is_compaction_on;",
+            "compacts = true;",
+        )],
         test: "all::a_prune_compacts_only_if_compaction_is_on",
     },
     Mutation {

@@ -7,11 +7,12 @@ pub(super) const BACKUP_INDEX: &[Mutation] = &[
         what: "backups: an entry of the index counts for any content",
         edits: &[(
             "backup/src/index.rs",
-            "loaded.file.get(end_of(object), digest)",
+            "file.get(end_of(object), parse_hex(object.content_digest())?)",
             "{
-                let mut known = loaded.file.objects();
+                let digest = parse_hex(object.content_digest())?;
+                let mut known = file.objects();
                 let other = known.find(|(end, _)| *end == end_of(object));
-                loaded.file.get(end_of(object), other.map_or(digest, |(_, other)| other))
+                file.get(end_of(object), other.map_or(digest, |(_, other)| other))
             }",
         )],
         test: "all::no_state_of_the_index_changes_a_result",

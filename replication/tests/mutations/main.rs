@@ -10,6 +10,7 @@ mod admission;
 mod backup_compaction;
 mod backup_index;
 mod backup_pruning;
+mod backup_tiering;
 mod basins;
 mod bundles_fetch;
 mod bundling;
@@ -41,8 +42,10 @@ mod recoveries;
 mod retention;
 mod rollback;
 mod sessions;
+mod short_snapshots;
 mod space;
 mod survival;
+mod tiering;
 mod tokens;
 mod transactions_kafka;
 mod undo_window;
@@ -63,6 +66,7 @@ static REPLICATION: Subject = Subject {
         backup_compaction::BACKUP_COMPACTION,
         backup_index::BACKUP_INDEX,
         backup_pruning::BACKUP_PRUNING,
+        backup_tiering::BACKUP_TIERING,
         basins::BASINS,
         bundling::FORWARDING,
         durability::DURABILITY,
@@ -81,8 +85,10 @@ static REPLICATION: Subject = Subject {
         producers::PRODUCERS,
         recoveries::RECOVERIES,
         retention::RETENTION,
+        short_snapshots::SHORT_SNAPSHOTS,
         space::SPACE,
         survival::SURVIVAL,
+        tiering::TIERING,
         undo_window::UNDO_WINDOW,
         keys_clusters::KEYS_CLUSTERS,
     ],

@@ -165,7 +165,13 @@ pub(crate) fn switch(
     for (log, Survivor { disk, end_lsn, .. }) in &logs {
         let lineage_id = lineage.id_of(*log);
         let source = Box::new(source_on(disk));
-        new_logs.push(NewLog { log: *log, lineage_id, end_lsn: *end_lsn, source });
+        new_logs.push(NewLog {
+            log: *log,
+            lineage_id,
+            end_lsn: *end_lsn,
+            has_cold_records: false,
+            source,
+        });
     }
     let store = Arc::clone(link) as Arc<dyn Store>;
     let options = SwapOptions { now_ms: since_ms, packs: false };

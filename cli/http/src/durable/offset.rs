@@ -158,7 +158,7 @@ impl Offset {
         if self.sequence > info.sequences.end {
             return Ok(None);
         }
-        let Some(previous_lsn) = streams.lsn_before(info, self.sequence).await? else {
+        let Some(previous_lsn) = streams.available_lsn_before(info, self.sequence).await? else {
             // A restored stream can begin above 0, without a previous record.
             let is_start = self == Offset::first(info.sequences.start);
             return Ok((is_start || self.is_plausible(streams, info).await?).then_some(self));

@@ -1,9 +1,9 @@
 // The backup of each log: whether it can be restored, to which times, and what it lacks.
 
-/** @import { Backup, Log } from "./responses.d.ts" */
+/** @import { Backup, Log, Tiering } from "./responses.d.ts" */
 
 import { byId, element, fact, render, setText, timeElement } from "./dom.js";
-import { dateTime, duration, number, plural } from "./format.js";
+import { bytes, dateTime, duration, number, plural } from "./format.js";
 import { plainText } from "./text.js";
 
 const TONES = { restorable: "good", unreachable: "bad", broken: "bad", unknown: "" };
@@ -36,7 +36,7 @@ export function summarizeBackups(logs) {
 
 /** @param {Log[]} logs As their leaders report them, or else their longest replicas. */
 export function showBackups(logs) {
-    const panels = logs.flatMap(({ log, backup }) => (backup ? panelOf(log, backup) : []));
+    const panels = logs.flatMap(({ log, backup, tiering }) => (backup ? panelOf(log, backup, tiering) : []));
     const note = hasLeader(logs) ? "No backup is running. To start one, set backup_to on all nodes." : "No node reports a backup, and no leader responds.";
     setText(byId("backup-note"), panels.length > 0 ? "" : note);
     render(byId("backup-logs"), panels);
@@ -45,14 +45,16 @@ export function showBackups(logs) {
 /**
  * @param {number} log
  * @param {Backup} backup
+ * @param {Tiering | null} tiering
  */
-function panelOf(log, backup) {
+function panelOf(log, backup, tiering) {
     const { url, restorable = null, age_ms, verified_ms, listed_ms } = backup;
     const state = backup.state ?? "unknown";
     const facts = [
         restorable && fact("Restorable from", ...pointOf(restorable.first_ms, restorable.first_lsn)),
         restorable && fact("Restorable to", ...pointOf(restorable.last_ms, restorable.end_lsn)),
         state !== "broken" && typeof age_ms === "number" && fact("Behind the log", age_ms ? duration(age_ms) : "no"),
+        ...(tiering ? tieringFacts(tiering) : []),
         fact("Last verified", timeOf(verified_ms, "never")),
         fact("Last listed", timeOf(listed_ms, "never")),
         url ? fact("Location", element("span", { class: "name" }, plainText(url))) : null,
@@ -66,6 +68,15 @@ function panelOf(log, backup) {
         ...(backup.older_folders ?? []).map(describeOlderFolder),
         ...faultsOf(backup).map((fault) => element("p", { class: "bad" }, plainText(fault))),
     );
+}
+
+/** @param {Tiering} tiering */
+function tieringFacts({ local_lsn, cold_bytes, waiting_bytes, full_in_ms }) {
+    return [
+        fact("Cold, only in the backup", `about ${bytes(cold_bytes)}`, element("small", {}, `before LSN ${number(local_lsn)}`)),
+        fact("Not archived yet", bytes(waiting_bytes)),
+        full_in_ms !== null && fact("Disk full", full_in_ms ? `in about ${duration(full_in_ms)}` : "now"),
+    ];
 }
 
 /**

@@ -158,6 +158,7 @@ function factsOf(status, logs, prediction) {
     const own = [status, ...(status.logs ?? [])];
     const free = status.disk_free_bytes;
     const archives = own.flatMap((log) => log.archive ?? []);
+    const tierings = own.flatMap((log) => log.tiering ?? []);
     const streams = logs.flatMap((log) => log.streams ?? []);
     /** @param {"streams" | "bytes" | "dead_bytes"} field */
     const total = (field) => sum(streams.map((log) => log[field]));
@@ -168,6 +169,8 @@ function factsOf(status, logs, prediction) {
         tile("Disk, this node", bytes(sum(own.map((log) => log.log_bytes))), `${bytes(total("dead_bytes"))} of deleted records`),
         typeof free === "number" &&
             tile("Free, this node", element("a", { href: "#disk" }, bytes(free)), `of ${bytes(status.disk_total_bytes ?? 0)}`),
+        tierings.length > 0 &&
+            tile("Cold, this node", `about ${bytes(sum(tierings.map((log) => log.cold_bytes)))}`, "read from the backup"),
         archives.length > 0 && compressionTile(archives),
         tile("Backup", ...summarizeBackups(logs)),
         ...streams.map((log) => transactionFact(log.oldest_transaction)),

@@ -97,6 +97,7 @@ fn describe_log(health: &ClusterHealth<'_>, log: u32) -> Value {
         "log_bytes": status.log_bytes,
         "streams": status.streams,
         "backup": status.backup,
+        "tiering": status.tiering,
         "at_risk_records": status.at_risk_records,
         "at_risk_bytes": status.at_risk_bytes,
         "at_risk_ms": status.at_risk_ms,

@@ -84,7 +84,7 @@ function entryRow(entry, bytesMax) {
  * @param {ReplicaUsage} replica
  */
 function replicaRows(replica) {
-    const { hold, copy_bytes } = replica;
+    const { hold, copy_bytes, cold_bytes } = replica;
     const figures = element(
         "tr",
         {},
@@ -98,6 +98,8 @@ function replicaRows(replica) {
     const advice = element(
         "td",
         { colspan: "6", class: "advice faint" },
+        cold_bytes !== undefined &&
+            element("p", {}, `About ${bytes(cold_bytes)} more are cold: only the backup has them. The sizes of streams include them.`),
         hold && element("p", {}, "Dead records stay: ", ...markedText(hold.text), "."),
         commandOf(replica),
         copy_bytes > 0 && element("p", {}, `Forks and replaced files take ${bytes(copy_bytes)} until you delete them.`),

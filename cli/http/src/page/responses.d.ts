@@ -44,6 +44,7 @@ export interface LogStatus {
     role?: string;
     log_bytes?: number;
     archive?: Archive | null;
+    tiering?: Tiering;
 }
 
 /** The top level describes log 1, and `logs` the other logs. */
@@ -73,6 +74,7 @@ export interface Log {
     log_bytes: number | null;
     streams: LogStreams | null;
     backup: Backup | null;
+    tiering: Tiering | null;
     append_p50_ms: number | null;
     append_p99_ms: number | null;
 }
@@ -90,6 +92,13 @@ export interface Backup {
     damage: string | null;
     verified_ms: number | null;
     listed_ms: number | null;
+}
+
+export interface Tiering {
+    local_lsn: number;
+    cold_bytes: number;
+    waiting_bytes: number;
+    full_in_ms: number | null;
 }
 
 export interface LogStreams {
@@ -193,6 +202,8 @@ export interface ReplicaUsage {
     node_id: number;
     log: number;
     living_bytes: number;
+    /** Only a tiered log has it. */
+    cold_bytes?: number;
     dead_bytes: number;
     file_bytes: number;
     copy_bytes: number;

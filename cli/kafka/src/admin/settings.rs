@@ -10,6 +10,7 @@ use crate::configs::{Configs, Edit};
 use crate::names::signed;
 use crate::partitions::Partitions;
 use crate::refusal::Refusal;
+use crate::topics::log_retention;
 use crate::wire::ErrorCode;
 use crate::wire::messages::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
@@ -83,7 +84,8 @@ fn broker_entries(client: &Client, name: &str) -> Vec<Entry> {
     let config = &client.broker.config;
     let view = client.view();
     let id: i32 = name.parse().unwrap_or(view.own_id);
-    let seconds = config.keep_seconds.into_iter().chain(config.retention.seconds).min();
+    let of_log = log_retention(&client.broker, 1);
+    let seconds = config.keep_seconds.into_iter().chain(of_log.seconds).min();
     let retention_ms = seconds.map_or(-1, |seconds| signed(seconds.saturating_mul(1000)));
     let mut entries = vec![
         entry("auto.create.topics.enable", config.creates_by_use.to_string(), ValueType::Boolean),

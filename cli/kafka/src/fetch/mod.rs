@@ -6,7 +6,7 @@
 //!
 //! Invariants
 //!  KAFKAFETCH-1. A response skips no kept record of a partition, from exactly the requested
-//!      offset on, and has at least one record if any partition has one. Test:
+//!      offset on, and has at least one record if any partition has one that is not cold. Test:
 //!      `a_fetch_keeps_its_limits` in tests/kafka.
 //!  KAFKAFETCH-2. An offset is out of range only by an end that the leader has confirmed.
 //!  KAFKAFETCH-3. If a connection keeps asking for N partitions, each one that has records gets

@@ -491,6 +491,10 @@ impl MergedVisitor for Response {
         true
     }
 
+    fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
     /// Ends a partition after a long stored batch, if another one of that length would not fit.
     /// That one would be read only in part, and again for the next response.
     fn end_batch(&mut self, read: usize) -> MergeStep {

@@ -25,7 +25,7 @@ use crate::args::{Cluster, EraseArgs, Location};
 use crate::commands::compact::with_progress;
 use crate::commands::ownership::switch_to_owner_of;
 use crate::commands::server_logs::{is_additional_log, location_of_stream};
-use crate::commands::{connecting, open};
+use crate::commands::{connecting, open, tiered};
 use crate::exit::{Context, Failure};
 
 /// An endless undo window, which is how long compaction keeps dead records. The command does not
@@ -233,11 +233,20 @@ fn erase_stopped_server(args: &EraseArgs, root: &Path) -> Result<Report, Failure
 }
 
 /// The node to which the directory of a server belongs. Fails if another node may have appended to
-/// one of its logs, or may still do so.
+/// one of its logs, or may still do so, or if one is tiered.
 fn sole_node(root: &Path) -> Result<NodeId, Failure> {
     let refuse = |why: &str| Failure::from(format!("cannot erase in {}: {why}", root.display()));
     if is_additional_log(root)? {
         return Err(refuse("it is one log of a server. Use the server's directory, and --log"));
+    }
+    for (log, path) in directories(root) {
+        // Without its backup, the server could neither search nor erase the old records.
+        if tiered::find(&path)?.is_some() {
+            return Err(refuse(&format!(
+                "log {log} is tiered, so its backup has records that the directory lacks. Start \
+                 the server, and use --server"
+            )));
+        }
     }
     let mut nodes = directories(root).into_iter().map(|(_, path)| only_member_of(&path));
     match nodes.next().flatten() {

@@ -19,8 +19,8 @@ use super::printer::Printer;
 use super::uncommitted::reads_committed;
 use crate::args::{ReadArgs, RecordFormat};
 use crate::commands::new_history::FollowedDirectory;
-use crate::commands::open;
 use crate::commands::streams::ReadEvent;
+use crate::commands::{open, tiered};
 use crate::completeness::Completeness;
 use crate::exit::{Exit, Failure};
 use crate::output::print_message;
@@ -53,6 +53,16 @@ pub(super) fn print(
     // The engine would silently start at LSN 1. Report instead that LSN 0 does not exist.
     if from == Lsn::NONE {
         return Err(ReadError::OutOfRange { lsn: from, range }.into());
+    }
+    if from <= range.start
+        && args.from != Some(range.start)
+        && let Some(cold_lsns) = tiered::cold_lsns(directory)?
+    {
+        let text = tiered::explain_unread(&cold_lsns);
+        if from < range.start {
+            return Err(text.into());
+        }
+        printer.completeness.incomplete(text);
     }
     // If the readable log ends at corruption, `from` may refer to an intact record beyond it. Such
     // records are found by starting at the corruption.

@@ -9,8 +9,8 @@ use cairnlog_engine::{LogReader, Lsn};
 
 use super::printer::Printer;
 use crate::args::{Location, ReadArgs};
-use crate::commands::open;
 use crate::commands::streams::ReadEvent;
+use crate::commands::{open, tiered};
 use crate::completeness::Completeness;
 use crate::exit::Failure;
 
@@ -72,6 +72,9 @@ pub(super) fn print_stream(
         error => Failure::no(format!("cannot salvage the records: {error}")),
     })?;
     let mut salvage = salvage.inspect_err(|_| open::report_damaged_end(directory, completeness))?;
+    if let Some(cold_lsns) = tiered::cold_lsns(directory)? {
+        completeness.incomplete(tiered::explain_unread(&cold_lsns));
+    }
 
     let from = args.from.map_or(0, Lsn::get);
     let to = args.to.map_or(u64::MAX, Lsn::get);

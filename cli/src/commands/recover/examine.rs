@@ -6,11 +6,12 @@ use std::path::Path;
 use cairnlog_backup::recovery::Survivor;
 use cairnlog_datadir::lineage::{LineageError, go_on_alone};
 use cairnlog_engine::Lsn;
-use cairnlog_engine::errors::ChangeError;
+use cairnlog_engine::errors::{ChangeError, ReadError};
 use cairnlog_engine::offline::{VerifyReport, verify};
+use cairnlog_engine::streams::{StreamError, StreamReader};
 use cairnlog_replication::NodeId;
 
-use super::facts::{Fault, InDirectory};
+use super::facts::{Cold, Fault, InDirectory};
 use crate::args::ServeArgs;
 use crate::exit::{Context, Failure};
 use crate::progress::Progress;
@@ -49,6 +50,9 @@ pub(super) fn run(
     let last = reader.records().iter(last_lsn..).ok().and_then(|mut records| records.next());
     // The only voter has committed whatever it stores.
     let commit_lsn = if is_alone { end_lsn } else { reader.commit_lsn() };
+    let may_be_cold =
+        fault.is_none() && range.start > Lsn::FIRST && reader.records().has_level_10();
+    let is_cold = may_be_cold && has_cold_records(path)?;
     Ok(InDirectory {
         first_lsn: range.start.get(),
         commit_lsn: commit_lsn.max(range.start).min(end_lsn).get(),
@@ -61,7 +65,19 @@ pub(super) fn run(
         is_given_up: survivor.is_given_up(reader.identity().lineage_id),
         is_alone,
         is_owner: true,
+        cold: if is_cold { Cold::WithoutBackup } else { Cold::Nothing },
     })
+}
+
+fn has_cold_records(path: &Path) -> Result<bool, Failure> {
+    match StreamReader::open(path) {
+        Ok(streams) => Ok(!streams.cold_lsns().is_empty()),
+        Err(error @ (StreamError::Open(_) | StreamError::Read(ReadError::Io(_)))) => {
+            Err(error).context(path.display())
+        }
+        // The log has no table of streams, as after a salvage, and so is not tiered.
+        Err(_) => Ok(false),
+    }
 }
 
 /// The first corruption in a report, in words.

@@ -140,6 +140,20 @@ pub(super) struct InDirectory {
     /// Whether a server can continue the backup with this log as it is, or there is no backup to
     /// continue.
     pub(super) is_owner: bool,
+    pub(super) cold: Cold,
+}
+
+/// Whether the log in a directory is tiered, and needs the backup for the records before its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cold {
+    /// It has no cold records.
+    Nothing,
+    /// The new history can keep them where they are.
+    Shareable,
+    /// The backup lacks them, or has pruned or erased some that live in this directory's history.
+    Unshareable,
+    /// No backup of the log was read.
+    WithoutBackup,
 }
 
 /// Why a directory is unusable.
@@ -175,4 +189,6 @@ pub(super) struct InBackup {
     pub(super) is_cut: bool,
     /// The time up to which the backup has all records.
     pub(super) complete_ms: u64,
+    /// Set if the log is tiered, and the records before this LSN stay in the backup.
+    pub(super) cold_end_lsn: Option<u64>,
 }

@@ -9,6 +9,8 @@
 //!                 lineage.
 //!  RECOVERPLAN-3. A fact that becomes an error never turns a refusal into a plan.
 //!                 Tests of all three: plan/property_tests.rs.
+//!  RECOVERPLAN-4. A directory with cold records is a source only if the backup keeps them for it.
+//!                 Test: `a_directory_needs_the_backup_of_its_cold_records` in plan/tests.rs.
 
 mod nodes;
 #[cfg(test)]
@@ -20,7 +22,7 @@ use std::collections::BTreeMap;
 
 use cairnlog_backup::recovery::Relation;
 
-use super::facts::{Facts, Fault, InBackup, InDirectory, LogFacts, Peer, Writers};
+use super::facts::{Cold, Facts, Fault, InBackup, InDirectory, LogFacts, Peer, Writers};
 
 /// The end of a log without records.
 const EMPTY_LSN: u64 = 1;
@@ -69,6 +71,14 @@ impl Plan {
 
     pub(super) fn restores(&self) -> bool {
         self.logs.values().any(|log| log.source == Source::Backup)
+    }
+
+    /// Whether a log comes from the backup, and leaves its old records there.
+    pub(super) fn restores_suffix(&self, facts: &Facts) -> bool {
+        facts.logs.iter().any(|(number, log)| {
+            let source = self.source_of(*number);
+            source == Source::Backup && cold_end_lsn(log, source).is_some()
+        })
     }
 
     /// Whether the new cluster gets this log as a restore builds it.
@@ -135,6 +145,7 @@ pub(super) fn decide(facts: &Facts) -> Result<Plan, String> {
     };
     for (number, log) in &facts.logs {
         let source = source_of(log, facts).map_err(|reason| format!("log {number}: {reason}"))?;
+        check_cold(log, source).map_err(|reason| format!("log {number}: {reason}"))?;
         let planned = plan_log(log, source);
         let own = log.directory.as_ref();
         let is_ready = own.is_none_or(|own| own.is_alone && own.is_owner);
@@ -145,6 +156,40 @@ pub(super) fn decide(facts: &Facts) -> Result<Plan, String> {
         plan.logs.values_mut().for_each(|log| log.fork_lsn = None);
     }
     Ok(plan)
+}
+
+/// Set if the log is tiered, and with this source only the backup has its records before that LSN.
+pub(super) fn cold_end_lsn(log: &LogFacts, source: Source) -> Option<u64> {
+    match source {
+        Source::Directory => {
+            log.directory.as_ref().filter(|own| own.cold != Cold::Nothing).map(|own| own.first_lsn)
+        }
+        Source::Backup => log.backup?.cold_end_lsn,
+        Source::Nothing | Source::Dropped => None,
+    }
+}
+
+/// RECOVERPLAN-4.
+fn check_cold(log: &LogFacts, source: Source) -> Result<(), String> {
+    let Some(own) = log.directory.as_ref().filter(|_| source == Source::Directory) else {
+        return Ok(());
+    };
+    let advice = match own.cold {
+        Cold::Nothing | Cold::Shareable => return Ok(()),
+        Cold::Unshareable => {
+            "The backup no longer has them as they were where the two histories diverge. To \
+             continue with the backup, move the directory of this log away, and run the command \
+             without --from-directory"
+        }
+        Cold::WithoutBackup => {
+            "Only its backup has them: set `backup_to` to that backup or to a copy of it, and \
+             repeat the command when the store works"
+        }
+    };
+    Err(format!(
+        "the log is tiered, and the directory lacks the records before LSN {}. {advice}",
+        own.first_lsn
+    ))
 }
 
 /// Where a log ends with this source, and where it leaves the present history of the backup.

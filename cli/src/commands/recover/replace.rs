@@ -135,10 +135,11 @@ impl Replacement<'_> {
         node: NodeId,
         completeness: &Completeness,
     ) -> Result<(), Failure> {
-        let Backup { url, store, target, .. } = backup;
+        let Backup { url, store, target, extents } = backup;
         let store = &**store;
         let backed_up = logs_in(store).context(url)?;
-        let options = RestoreOptions::default().with_target(*target).with_node(node);
+        let mut options = RestoreOptions::default().with_target(*target).with_node(node);
+        options.keeps_tiering = true;
         let mut progress = Progress::of_restore("restored");
         let result =
             restore(store, path, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
@@ -159,7 +160,9 @@ impl Replacement<'_> {
             report_completeness(one, completeness);
             report_early_end(one, has_backup, *target, completeness);
             print_notes(one);
-            if has_backup {
+            // No prune removes a live record of a tiered log, and the search reads every page.
+            let is_short = extents.get(&one.log).is_some_and(|extent| extent.cold_lsns.is_some());
+            if has_backup && !is_short {
                 let end_lsn = one.unlisted.as_ref().map_or(one.end_lsn, |lsns| lsns.start);
                 warn_of_lacking_records(store, one.log, Some(end_lsn), &|_| true, completeness);
             }

@@ -8,7 +8,7 @@ use cairnlog_backup::recovery::Relation;
 use serde_json::{Value, json};
 
 use super::facts::{Facts, InDirectory, LogFacts, Peer, PeerState};
-use super::plan::{LogPlan, Plan, Source};
+use super::plan::{LogPlan, Plan, Source, cold_end_lsn};
 use crate::args::{BY_ARRIVAL, Format, RecoverArgs};
 use crate::commands::backup::local_time;
 use crate::exit::Failure;
@@ -203,6 +203,13 @@ fn describe_plan(
         let lsns = format!("LSNs {lsn}..{}", present.end_lsn);
         *text += &line("  fork", &format!("the backup keeps its {lsns} as an earlier history"));
     }
+    let cold_end_lsn = cold_end_lsn(log, source);
+    if let Some(lsn) = cold_end_lsn {
+        let words =
+            format!("the records before LSN {lsn} stay only in the backup: keep `backup_to`");
+        *text += &line("  cold", &words);
+    }
+    json["cold_end_lsn"] = cold_end_lsn.into();
     json["fork_lsn"] = fork_lsn.into();
     json["source"] = name.into();
     json["end_lsn"] = end_lsn.into();

@@ -2,7 +2,7 @@
 //!
 //! 1. Write the file `recovering`, which keeps a server from starting.
 //! 2. Restore what comes from the backup, upload what the backup lacks, and ask the old cluster
-//!    again.
+//!    again. The lease of its backup must have ended by now.
 //! 3. Make the new lineage the owner of the backup of log 1, by compare-and-swap. This is the
 //!    commit point: of two recoveries, or a recovery and a running leader, only one passes it.
 //! 4. Do the same in the other logs.
@@ -25,7 +25,7 @@ use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 
 use super::peers;
-use super::plan::{Plan, Source, refusal_by_cluster};
+use super::plan::{Plan, Source, cold_end_lsn, refusal_by_cluster};
 use super::replace::{self, Replacement};
 use super::stored::{Owned, Stored};
 use super::survey::{Survey, open_logs};
@@ -143,10 +143,14 @@ impl Steps<'_> {
     fn upload(&self, logs: &[Log], owned: &Owned) -> Result<Swap<'static>, Failure> {
         let mut new_logs = Vec::new();
         for Log { number, path, lineage_id } in logs {
+            let log_facts = self.survey.facts.logs.get(number);
+            let cold_lsn =
+                log_facts.and_then(|log| cold_end_lsn(log, self.plan.source_of(*number)));
             new_logs.push(NewLog {
                 log: *number,
                 lineage_id: *lineage_id,
                 end_lsn: Lsn::new(self.plan.end_lsn_of(*number)),
+                has_cold_records: cold_lsn.is_some(),
                 source: Box::new(DirectorySource::open(path).context(path.display())?),
             });
         }

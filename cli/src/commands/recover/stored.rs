@@ -7,15 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_backup::points::{Choice, RestorePoints};
-use cairnlog_backup::recovery::{BackupExtent, Relation, Survivor, backup_extents, finished_owner};
+use cairnlog_backup::recovery::{
+    BackupExtent, Relation, Survivor, finished_owner, recovery_extents,
+};
 use cairnlog_backup::{
     BackupError, BackupPlace, BackupUrl, DirectorySource, Heads, LogHead, LogStore, RestoreError,
-    Store, Target, shared_end,
+    Store, Target, can_share_cold_records, shared_end,
 };
 use cairnlog_engine::Lsn;
 
 use super::advice::recovery_failure;
-use super::facts::{InDirectory, Present, Writers};
+use super::facts::{Cold, InDirectory, Present, Writers};
 use super::writers::Watch;
 use crate::args::{RecoverArgs, ServeArgs};
 use crate::commands::backup::{backup_failure, note_refused_listing, open_folder};
@@ -117,7 +119,7 @@ impl Stored {
         let history =
             points::select(points, lineage_id.map_or(Choice::at(time_ms), Choice::Lineage))?;
         let target = time_ms.map_or(Target::End, Target::Time);
-        let extents = backup_extents(&*history.store, target).map_err(|error| {
+        let extents = recovery_extents(&*history.store, target).map_err(|error| {
             if matches!(error, RestoreError::Backup(_) | RestoreError::Damaged { .. }) {
                 self.owned = None;
             }
@@ -135,6 +137,23 @@ impl Stored {
     /// Whether a server writes to the backup. Waits until its leases have ended.
     pub(super) fn writers(&self) -> Writers {
         self.watch.as_ref().map_or(Writers::Silent, Watch::finish)
+    }
+
+    /// Whether a server has written to the backup since the command began. Does not wait.
+    pub(super) fn writers_so_far(&self) -> Writers {
+        self.watch.as_ref().map_or(Writers::Silent, Watch::peek)
+    }
+
+    /// Whether the new history can keep the cold records of the log at `path`.
+    pub(super) fn find_cold(&self, log: u32, path: &Path, end_lsn: u64) -> Result<Cold, Failure> {
+        let Some(owned) = self.owned.as_ref().filter(|_| self.head_of(log).is_some()) else {
+            return Ok(Cold::WithoutBackup);
+        };
+        let store = LogStore::new(&*owned.store, log);
+        let mut source = DirectorySource::open(path).context(path.display())?;
+        let can_share = can_share_cold_records(&store, &mut source, Lsn::new(end_lsn))
+            .map_err(|error| backup_failure(&owned.url, &error))?;
+        Ok(if can_share { Cold::Shareable } else { Cold::Unshareable })
     }
 
     pub(super) fn extent_of(&self, log: u32) -> Option<&BackupExtent> {

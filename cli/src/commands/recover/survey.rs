@@ -15,7 +15,7 @@ use cairnlog_engine::offline::leaves_directory_empty;
 use cairnlog_replication::NodeId;
 
 use super::etcd::EtcdKey;
-use super::facts::{Facts, InBackup, LogFacts, Writers};
+use super::facts::{Cold, Facts, InBackup, LogFacts, Writers};
 use super::stored::{Known, Stored};
 use super::{examine, peers, plan};
 use crate::args::{RecoverArgs, ServeArgs};
@@ -30,10 +30,11 @@ const OTHER_NAMES: [&str; 3] = [LOGS_DIRECTORY, "restoring", "discarded"];
 const WITHOUT_BACKUP: &str = "nothing was changed, because the backup may have the newest records. \
     If it is lost for good, add --from-directory";
 const AS_GUEST: &str = "warning: the new cluster will have no backup, and the backup cannot stop \
-    the old nodes. If the store returns, run the command again. If not, set another `backup_to`";
+    the old nodes. If the store returns, run the command again. If not, set another `backup_to`, \
+    unless a log is tiered: only this backup has its old records";
 const BESIDE_CORRUPT_BACKUP: &str = "nothing was changed, because the new cluster could not \
     continue this backup. Move the backup away, or set another `backup_to` on all nodes. Then run \
-    the command again";
+    the command again. If a log is tiered, repair the backup instead: only it has the old records";
 
 /// What was found.
 pub(super) struct Survey {
@@ -77,8 +78,11 @@ pub(super) fn run(
         is_etcd_key_taken: etcd_owner.is_some() && etcd_owner != own_lineage,
     };
     // The rest of the lease is worth waiting for only if a recovery would follow.
-    if plan::decide(&facts).is_ok_and(|plan| !plan.is_finished) {
-        facts.writers = stored.writers();
+    if let Some(plan) = plan::decide(&facts).ok().filter(|plan| !plan.is_finished) {
+        // A short restore takes about as long as the lease, so it runs meanwhile. `steps` waits for
+        // the rest before it changes the owner.
+        let waits_later = args.confirm && plan.restores_suffix(&facts);
+        facts.writers = if waits_later { stored.writers_so_far() } else { stored.writers() };
     }
     Ok(Survey { facts, stored, recovering, etcd_key })
 }
@@ -135,6 +139,9 @@ fn describe_logs(
                 let path = log_path(directory, log)?;
                 let mut own = examine::run(&path, survivor, serve)?;
                 stored.compare(log, &path, survivor, &mut own)?;
+                if own.cold != Cold::Nothing {
+                    own.cold = stored.find_cold(log, &path, own.end_lsn)?;
+                }
                 Some(own)
             }
             None => None,
@@ -144,6 +151,7 @@ fn describe_logs(
             end_lsn: extent.end_lsn.get(),
             is_cut: extent.is_cut,
             complete_ms: extent.complete_ms,
+            cold_end_lsn: extent.cold_lsns.as_ref().map(|cold| cold.end.get()),
         });
         let is_listed = listed.contains(&log);
         let present = stored.present_of(log);

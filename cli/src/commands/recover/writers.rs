@@ -59,6 +59,15 @@ impl Watch {
         }
     }
 
+    /// Like [`Watch::finish`], but takes a lease that has not ended for silence.
+    pub(super) fn peek(&self) -> Writers {
+        match self.check() {
+            Ok(Watched::Silent | Watched::Undecided(_)) => Writers::Silent,
+            Ok(Watched::Written) => Writers::Active,
+            Err(error) => Writers::Unknown(error.to_string()),
+        }
+    }
+
     fn check(&self) -> Result<Watched, StoreError> {
         let elapsed = self.began_at.elapsed();
         let mut longest = None;

@@ -2,13 +2,14 @@
 //!
 //! The file `limits` has the retention limits of the last start. If it is missing, as after an
 //! upgrade or a restore, it is unknown whether a limit is new. The server then reports what the
-//! limits delete, but never needs `--confirm-retention`.
+//! limits delete, but needs no `--confirm-retention`, unless the restored log was tiered.
 
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cairnlog_datadir::tiering::requested_end;
 use cairnlog_engine::Config;
 use cairnlog_engine::disk::sync_directory;
 use cairnlog_engine::errors::OpenError;
@@ -23,7 +24,7 @@ use super::warning;
 use crate::commands::open;
 use crate::commands::removal::{Compacted, Losses, Removal, Report, Stored, lowered};
 use crate::commands::streams::{PAGE_STREAMS, for_each_page};
-use crate::exit::Failure;
+use crate::exit::{Context, Failure};
 
 const FILE_NAME: &str = "limits";
 /// The pause between two checks whether log 1 is open.
@@ -71,7 +72,12 @@ impl Limits {
     ) -> Result<Option<String>, Failure> {
         let before = match Limits::load(directory) {
             Ok(Some(before)) => before,
-            Ok(None) => return Ok(self.describe_cost(directory)),
+            Ok(None) => {
+                if !is_confirmed {
+                    self.check_after_tiering(directory)?;
+                }
+                return Ok(self.describe_cost(directory));
+            }
             Err(error) => {
                 let damage = format!(
                     "cannot tell whether a limit for the log is new: the file `{FILE_NAME}` cannot \
@@ -98,6 +104,22 @@ impl Limits {
             )));
         }
         Ok(Some(format!("the new limit for the log {text}")))
+    }
+
+    /// Refuses the limits of a log whose tiering is about to end, because they have deleted nothing
+    /// so far.
+    fn check_after_tiering(self, directory: &Path) -> Result<(), Failure> {
+        if self == Limits::default()
+            || requested_end(directory).context(directory.display())?.is_none()
+        {
+            return Ok(());
+        }
+        Err(Failure::from(
+            "the restore ends the tiering of the log, so `retain_disk_bytes`, `retain_bytes` and \
+             `retain_seconds` would delete its oldest records. Nothing was deleted. Remove these \
+             settings on all nodes. To apply them, start once with --confirm-retention"
+                .to_owned(),
+        ))
     }
 
     /// Describes what the limits delete, if it is unknown whether they are new. `None` if they
@@ -129,6 +151,12 @@ impl Limits {
             }
             result => result?,
         };
+        // No limit deletes a record of a tiered log, unless its tiering is about to end.
+        if let Some(tiering) = reader.tiering()
+            && requested_end(directory).context(directory.display())? != Some(tiering.lsn)
+        {
+            return Ok(cost);
+        }
         let mut config = Config::default();
         config.retain_bytes = self.retain_bytes;
         config.retain_disk_bytes = self.retain_disk_bytes;

@@ -7,7 +7,7 @@ use cairnlog_health::{ClusterHealth, Outlook, format_log_numbers};
 use cairnlog_replication::Role;
 
 use super::nodes::{Row, rows_of_cluster};
-use super::{Response, catch_up, describe_verdict, statuses, transactions};
+use super::{Response, catch_up, describe_verdict, statuses, tiering, transactions};
 use crate::output::human::{self, or_dash};
 use crate::output::table;
 
@@ -26,11 +26,12 @@ pub(super) fn to_text(responses: &[Response]) -> String {
         }
     }
     format!(
-        "{}\n{}\n\n{}{}{}",
+        "{}\n{}\n\n{}{}{}{}",
         describe_verdict(responses),
         Outlook::of(&health),
         table(&lines),
         catch_up::to_text(&health),
+        tiering::to_text(&health),
         transactions::to_text(&health)
     )
 }

@@ -146,6 +146,16 @@ run cairnlog-doctor
 prints cairnlog-doctor 'verdict +(a log can run here|this machine and directory are suitable)'
 stop_servers
 
+# Tiering.
+cairnlog serve --dir tiered --backup-to "$PWD/tiered-backup" --backup-keep-for 7d \
+    --backup-interval-seconds 1 2>tiered.log &
+eventually cairnlog ready
+echo apple | cairnlog append "${server[@]}"
+eventually cairnlog log tier 1
+run cairnlog-log-tier
+prints cairnlog-log-tier '^log 1 is tiered: '
+stop_servers
+
 # A log without a server.
 run cairnlog-inspect
 prints cairnlog-inspect '^segment 1: '

@@ -64,6 +64,10 @@ impl Checkpoints {
         if !self.has_due_segment() || due_lsn <= self.trim_limit(maintenance) {
             return None;
         }
+        if due_lsn > self.reads.cold().drop_limit() {
+            // The segment waits for the backup.
+            return None;
+        }
         let last_committed_lsn = Lsn::new(self.committed_end().get().saturating_sub(1));
         let start_lsn = self.reads.segments().find(last_committed_lsn)?.header.base_lsn;
         (due_lsn <= start_lsn).then_some(start_lsn)
@@ -132,6 +136,20 @@ impl Checkpoints {
         let kept_lsn = sealed_last.map_or(Lsn::MAX, |last| last.header.base_lsn);
 
         let restore_lsn = self.first_lsn_for_restore(maintenance).min(self.pending_lsn());
-        restore_lsn.min(committed_lsn).min(kept_lsn)
+        restore_lsn.min(committed_lsn).min(kept_lsn).min(self.tiering_limit(restore_lsn))
+    }
+
+    /// The part of [`Checkpoints::trim_limit`] that protects a tiered log (COLD-3). A start of the
+    /// log uses a checkpoint at or after `restore_lsn`.
+    fn tiering_limit(&self, restore_lsn: Lsn) -> Lsn {
+        let cold = self.reads.cold();
+        if self.config.awaits_retain_from && self.superblock.has_streams() && !cold.is_known() {
+            return Lsn::NONE;
+        }
+        match cold.tiering() {
+            // Such a checkpoint would not tell that the dropped records are in the backup.
+            Some(tiering) if restore_lsn <= tiering.lsn => tiering.oldest_lsn,
+            _ => cold.drop_limit(),
+        }
     }
 }

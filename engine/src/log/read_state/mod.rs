@@ -6,6 +6,7 @@
 //!
 //! Threads: any.
 
+use crate::cold::ColdState;
 use crate::segment::Segments;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::wal::progress::Progress;
@@ -17,6 +18,7 @@ pub(crate) struct ReadState {
     progress: Progress,
     segments: Segments,
     tail_cache: TailCache,
+    cold: ColdState,
     /// Records below this LSN are committed, as far as this replica knows.
     replica_commit_lsn: AtomicU64,
     is_replica: bool,
@@ -33,6 +35,7 @@ impl ReadState {
             progress: Progress::new(durable_lsn),
             segments,
             tail_cache: TailCache::new(config.hot_bytes_max),
+            cold: ColdState::default(),
             replica_commit_lsn: AtomicU64::new(commit_lsn.get()),
             is_replica: config.is_replica,
         }
@@ -51,6 +54,11 @@ impl ReadState {
     #[inline]
     pub(crate) fn tail_cache(&self) -> &TailCache {
         &self.tail_cache
+    }
+
+    #[inline]
+    pub(crate) fn cold(&self) -> &ColdState {
+        &self.cold
     }
 
     /// Records below this LSN are committed. Without replication, that is every durable record.

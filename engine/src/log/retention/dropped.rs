@@ -27,6 +27,8 @@ pub enum DropReason {
     /// The files of the log were larger than
     /// [`Config::retain_disk_bytes`](crate::Config::retain_disk_bytes).
     RetainDiskBytes,
+    /// The log is tiered, and has needed the space. Its backup still has the records.
+    Archived,
 }
 
 impl DropReason {
@@ -39,6 +41,7 @@ impl DropReason {
             DropReason::Trim => "trim",
             DropReason::Dead => "dead",
             DropReason::RetainDiskBytes => "retain_disk_bytes",
+            DropReason::Archived => "archived",
         }
     }
 }

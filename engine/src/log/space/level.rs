@@ -50,13 +50,24 @@ pub(super) struct Sample {
     pub(super) segment_bytes: u64,
 }
 
+/// The headroom is low below this size.
+fn low_bytes(sample: Sample) -> u64 {
+    (FREE_SEGMENTS_MIN * sample.segment_bytes).max(sample.log_bytes / LOW_DIVISOR)
+}
+
+/// How much a log has to free, so that it can write two more segments before its space is short.
+pub(super) fn missing_bytes(sample: Sample) -> u64 {
+    let wanted_bytes = SHORT_FACTOR * low_bytes(sample) + 2 * sample.segment_bytes;
+    wanted_bytes.saturating_sub(sample.headroom_bytes.min(sample.limit_headroom_bytes))
+}
+
 /// The level for these sizes. Never [`Level::Full`]: only the attempt to create a segment proves
 /// that. Nearing `Config::retain_disk_bytes` leads at most to `Level::Low`, which speeds up
 /// packing, because retention frees that space by itself.
 pub(super) fn level(sample: Sample) -> Level {
     let Sample { headroom_bytes, limit_headroom_bytes, log_bytes, segment_bytes } = sample;
     let few_segments_bytes = FREE_SEGMENTS_MIN * segment_bytes;
-    let low_bytes = few_segments_bytes.max(log_bytes / LOW_DIVISOR);
+    let low_bytes = low_bytes(sample);
     let growth_bytes = headroom_bytes.min(limit_headroom_bytes);
     if headroom_bytes < few_segments_bytes.min(log_bytes) {
         Level::Critical

@@ -160,12 +160,7 @@ impl SpaceManager {
         let headroom_bytes = disk.map_or(u64::MAX, |space| {
             self.budget.available_bytes(Purpose::Segment, space.free_bytes)
         });
-        let level = level::level(Sample {
-            headroom_bytes,
-            limit_headroom_bytes: self.limit_headroom_bytes(),
-            log_bytes: self.reads.segment_file_bytes(),
-            segment_bytes: self.config.segment_bytes,
-        });
+        let level = level::level(self.sample(headroom_bytes));
         if level > Level::Ample {
             self.report_freed_segments();
         }
@@ -174,6 +169,20 @@ impl SpaceManager {
             Measurement { disk, headroom_bytes, level, allocated_segment, expires_ms };
         *self.last.lock() = measurement;
         measurement
+    }
+
+    fn sample(&self, headroom_bytes: u64) -> Sample {
+        Sample {
+            headroom_bytes,
+            limit_headroom_bytes: self.limit_headroom_bytes(),
+            log_bytes: self.reads.segment_file_bytes(),
+            segment_bytes: self.config.segment_bytes,
+        }
+    }
+
+    /// How much the log has to free to keep ample space. Asks the file system.
+    pub(super) fn missing_bytes(&self) -> u64 {
+        level::missing_bytes(self.sample(self.measure().headroom_bytes))
     }
 
     /// Tells the other logs on the file system if this one has dropped or compacted a segment.

@@ -32,6 +32,7 @@ mod skipping;
 mod space_use;
 mod stamping;
 mod submit;
+mod tiering;
 mod transactional;
 mod whole;
 
@@ -261,6 +262,8 @@ enum Change<'a> {
         length: u64,
     },
     Transaction(Box<TransactionRequest>),
+    /// Makes the log tiered from this LSN on. `None` ends tiering.
+    Tier(Option<Lsn>),
 }
 
 impl Change<'_> {
@@ -273,6 +276,7 @@ impl Change<'_> {
                 | Change::Commit(_, None)
                 | Change::Delete
                 | Change::Erase(_)
+                | Change::Tier(_)
         )
     }
 
@@ -291,6 +295,7 @@ impl Change<'_> {
                 | Change::ResumeExpiry { .. }
                 | Change::SetLogs(_)
                 | Change::Erase(_)
+                | Change::Tier(_)
         )
     }
 }

@@ -88,7 +88,7 @@ impl ReplicaStreams {
         lsn: Lsn,
         record_counts: &[u32],
     ) -> Result<(LsnRange, Vec<StreamPlace>), StreamError> {
-        let mut records = Records::new(self.streams.view(), lsn..Lsn::MAX)?;
+        let mut records = Records::with_cold(self.streams.view(), lsn..Lsn::MAX)?;
         let Some((mut header, mut batch)) = records.next_batch()? else {
             return Err(ReadError::OutOfRange { lsn, range: self.streams.view().range() }.into());
         };

@@ -459,6 +459,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
             }
             Change::SetLogs(logs) => self.add_log_list(logs),
             Change::Erase(end_lsn) => self.add_erasure(*end_lsn),
+            Change::Tier(lsn) if lsn.is_some() == self.table.tiering().is_some() => Ok(()),
+            Change::Tier(lsn) => self.add_operation(Operation::Tier { oldest_lsn: *lsn }),
             Change::Transaction(_) => Err(transactions::not_alone()),
         }
     }

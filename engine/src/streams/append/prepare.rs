@@ -2,7 +2,9 @@
 
 use std::ops::ControlFlow;
 
+use super::tiering::check_may_tier;
 use super::{BranchPoint, Change, PreparedLsn, StreamAppend};
+use crate::cold::{ColdAccess, with_cold_access};
 use crate::error::ReadError;
 use crate::format::envelope::StreamTime;
 use crate::format::version::FormatLevel;
@@ -22,7 +24,10 @@ impl StreamAppend<'_> {
         let change_needs_lookup = self.changes.iter().any(|change| {
             matches!(change, Change::Trim { .. } | Change::ResumeExpiry { .. } | Change::SetLogs(_))
         });
-        change_needs_lookup || self.trim_hint.is_some() || self.branch.is_some()
+        change_needs_lookup
+            || self.changes_tiering()
+            || self.trim_hint.is_some()
+            || self.branch.is_some()
     }
 
     /// Fills in the fields whose lookup needs disk I/O, or a lock other than the table's. For a new
@@ -52,6 +57,7 @@ impl StreamAppend<'_> {
                     }
                 }
                 Change::ResumeExpiry { timeline } => *timeline = timeline_of(shared),
+                Change::Tier(_) => check_may_tier(shared)?,
                 Change::SetLogs(logs) => {
                     logs.timeline = timeline_of(shared);
                     streams.with_table(|table| logs.check_after(table.logs()))?;
@@ -70,7 +76,12 @@ fn first_lsn_after_trim(
     first_sequence: u64,
 ) -> Result<Option<PreparedLsn>, StreamError> {
     let Some(stream) = streams.committed_stream(name) else { return Ok(None) };
-    let lsn = streams.batch_lsn_of(&stream, first_sequence)?;
+    let search = || streams.batch_lsn_of(&stream, first_sequence);
+    let lsn = match with_cold_access(ColdAccess::Cached, search) {
+        // A trim does not wait for the backup.
+        Err(error) if error.is_cold() => stream.first_lsn,
+        found => found?,
+    };
     Ok(Some(PreparedLsn { stream_id: stream.id, lsn }))
 }
 
@@ -119,6 +130,11 @@ impl ReplicaStreams {
         is_uncapped
     }
 
+    /// The time of the last batch before the first segment.
+    fn local_start_ms(&self) -> u64 {
+        self.log.shared().maintenance.lock().superblock.current().beginning.time_ms
+    }
+
     /// Reads the stream time of the newest record of a stream into the leader's cache. The next
     /// record must not get an earlier time. If the record is gone, caches a safe substitute.
     fn load_last_time(&self, lsn: Lsn) -> Result<(), StreamError> {
@@ -142,6 +158,8 @@ impl ReplicaStreams {
             Err(error) if error.is_segment_damage() && !self.ends_uncapped_stream(lsn) => {
                 self.log.newest_time_ms()
             }
+            // An append does not wait for the backup. The record is older than the local start.
+            Err(ReadError::Cold(_)) if !self.ends_uncapped_stream(lsn) => self.local_start_ms(),
             Err(error) => return Err(error.into()),
         };
 

@@ -47,6 +47,11 @@ impl ReplicaStreams {
         if table.is_some() {
             ReplicaStreams::switch_on(replica)?;
         }
+        // Readers must not take the omitted records for deleted until the table is loaded. The
+        // checkpoint is committed, so this is true even if the log refuses the snapshot.
+        if let Some(tiering) = table.as_ref().and_then(StreamTable::tiering) {
+            shared.reads.cold().set_tiering(Some(tiering));
+        }
         // If compaction was off at this checkpoint, it cannot serve as the horizon of compacted
         // batches that follow. `uncompacted_lsn` records that.
         let is_compaction_on = table.is_some_and(|table| table.erase_lsn().is_some());

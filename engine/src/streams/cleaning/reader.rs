@@ -160,8 +160,8 @@ impl PassReader {
         stream: &Stream,
     ) -> Result<Option<u64>, ReadError> {
         let view = streams.streams.view();
-        let start_lsn = self.next_lsn_min.max(stream.first_lsn).max(view.first_lsn());
-        let mut batches = Records::new(view.clone(), start_lsn..Lsn::MAX)?;
+        let start_lsn = self.next_lsn_min.max(stream.first_lsn).max(view.oldest_lsn());
+        let mut batches = Records::with_cold(view.clone(), start_lsn..Lsn::MAX)?;
         while batches.next_lsn() < stream.records_end() {
             match batches.next_batch() {
                 Ok(Some((header, batch))) => {
@@ -175,7 +175,7 @@ impl PassReader {
                 }
                 Ok(None) => break,
                 Err(ReadError::Lost { range }) => {
-                    batches = Records::new(view.clone(), range.end..Lsn::MAX)?;
+                    batches = Records::with_cold(view.clone(), range.end..Lsn::MAX)?;
                 }
                 Err(error) => return Err(error),
             }

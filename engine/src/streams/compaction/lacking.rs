@@ -73,10 +73,12 @@ impl LackingSearch {
         Ok(is_needed)
     }
 
-    /// Searches for the records before `first_lsn` that live in `table`.
+    /// Searches for the records before `first_lsn` that live in `table`. A tiered log lacks none.
     #[must_use]
     pub fn new(table: &ReplayedTable, first_lsn: Lsn) -> LackingSearch {
-        let streams = table.streams().filter(|stream| may_begin_before(stream, first_lsn));
+        let is_tiered = table.is_tiered();
+        let streams =
+            table.streams().filter(|stream| !is_tiered && may_begin_before(stream, first_lsn));
         let streams: Vec<Stream> = streams.cloned().collect();
         let continued = streams.iter().filter(|stream| stream.records_end() > first_lsn);
         let ids = continued.flat_map(Stream::extents).map(|extent| extent.stream_id);

@@ -61,10 +61,22 @@ impl ReplayedTable {
         self.table.named_from("")
     }
 
+    /// Whether the log is tiered. It then has all live records, whatever the first LSNs of its
+    /// streams and its local start are.
+    pub(super) fn is_tiered(&self) -> bool {
+        self.table.tiering().is_some()
+    }
+
     /// The list of logs; empty if the log has none.
     #[must_use]
     pub fn logs(&self) -> Arc<LogList> {
         self.table.logs().map(|logs| Arc::clone(&logs.list)).unwrap_or_default()
+    }
+
+    /// The LSN of the operation `tier`, if the log is tiered.
+    #[must_use]
+    pub fn tiering_lsn(&self) -> Option<Lsn> {
+        self.table.tiering().map(|tiering| tiering.lsn)
     }
 
     /// Whether streams or records expire, by their settings or by an age limit in the list of logs.
@@ -77,7 +89,8 @@ impl ReplayedTable {
     /// Whether a stream that keeps the last record of each key may have records before `first_lsn`.
     #[must_use]
     pub fn may_have_keys_before(&self, first_lsn: Lsn) -> bool {
-        self.table.keyed_from(Lsn::NONE).any(|stream| stream.first_lsn < first_lsn)
+        !self.is_tiered()
+            && self.table.keyed_from(Lsn::NONE).any(|stream| stream.first_lsn < first_lsn)
     }
 
     /// Applies an intact batch or a lost range. Ignores the records that the table already has, and

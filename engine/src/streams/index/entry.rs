@@ -16,8 +16,8 @@ use crate::format::batch::{BatchHeader, ProducerRun};
 use crate::format::bytes::to_u32;
 use crate::format::layout::put;
 use crate::format::stream_runs::StreamRun;
-use crate::layout;
 use crate::streams::batch::Places;
+use crate::{Lsn, layout};
 
 /// With more runs than this, one read of the whole batch is cheaper than a read for each.
 pub(in crate::streams) const RUNS_MAX: usize = 16;
@@ -112,6 +112,13 @@ impl Deref for BatchEntry {
 }
 
 impl BatchEntry {
+    /// Makes readers read the whole batch, in which a stream begins with the record `sequence`.
+    pub(in crate::streams) fn whole(stream_id: Lsn, sequence: u64, batch: &BatchHeader) -> Self {
+        let (stream_id, lsn) = (stream_id.get(), batch.base_lsn.get());
+        let entry = Entry { stream_id, sequence, lsn, offset: batch.offset };
+        BatchEntry { entry, runs: vec![RunPlace::default()] }
+    }
+
     /// Whether the runs can be read without the rest of the batch.
     pub(in crate::streams) fn has_places(&self) -> bool {
         self.runs.iter().all(|run| run.length > 0)

@@ -112,6 +112,12 @@ pub(crate) enum Operation {
     Transaction { id: String, step: TransactionStep },
     /// The stream forgets the batches of these producers. It needs level 10.
     ForgetProducers { stream: String, producers: Vec<u64> },
+    /// Makes the log tiered from this LSN on, and turns compaction on. `None` ends tiering. It
+    /// needs level 10.
+    Tier {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        oldest_lsn: Option<Lsn>,
+    },
 }
 
 /// [`Operation::ProduceBatch`], of which a follower below level 10 decodes one for each partition
@@ -368,6 +374,13 @@ mod tests {
     fn forgetting_producers_is_a_line_of_json() {
         let text = br#"{"operation":"forget_producers","stream":"a","producers":[9,4]}"#;
         assert_eq!(Operation::decode(text).unwrap().encode(), text);
+    }
+
+    #[test]
+    fn tiering_is_a_line_of_json() {
+        for text in [r#"{"operation":"tier","oldest_lsn":9}"#, r#"{"operation":"tier"}"#] {
+            assert_eq!(Operation::decode(text.as_bytes()).unwrap().encode(), text.as_bytes());
+        }
     }
 
     #[test]

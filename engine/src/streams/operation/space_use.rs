@@ -42,7 +42,7 @@ impl Operation {
             | Operation::Commit { next: None, .. }
             | Operation::AcceptLoss { .. } => SpaceUse::Deletes,
 
-            Operation::Erase { .. } => SpaceUse::Compacts,
+            Operation::Erase { .. } | Operation::Tier { .. } => SpaceUse::Compacts,
 
             Operation::Transaction { step, .. } => step.space_use(),
         }

@@ -38,7 +38,7 @@ impl ReplicaStreams {
     /// the mark for the next call. The ids are `None` if any stream may have changed.
     #[must_use]
     pub fn changed_since(&self, mark: Option<&ChangeMark>) -> (Option<Vec<Lsn>>, ChangeMark) {
-        let first_lsn = self.streams.view().first_lsn();
+        let first_lsn = self.streams.view().oldest_lsn();
         self.streams.with_table(|table| {
             let ids = mark.and_then(|mark| table.recent.since(mark, first_lsn));
             (ids, table.recent.mark(first_lsn))

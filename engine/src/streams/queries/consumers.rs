@@ -51,7 +51,7 @@ impl ReplicaStreams {
                 });
             }
         };
-        let first_lsn = self.log.first_lsn();
+        let first_lsn = self.log.oldest_lsn();
 
         let earlier = self.streams.with_table(|table| {
             if is_selected("") {

@@ -68,7 +68,7 @@ impl ReplicaStreams {
         max: usize,
     ) -> (Vec<Arc<str>>, Option<Arc<str>>) {
         let (prefix, after) = names;
-        let first_lsn = self.streams.view().first_lsn();
+        let first_lsn = self.streams.view().oldest_lsn();
         let live = self.streams.lock();
 
         let mut with_work = Vec::new();
@@ -124,7 +124,7 @@ impl ReplicaStreams {
         let end_lsn = self.streams.committed_lsn().min(self.table_lsn());
         // `Lsn::NONE` marks a new reader, which begins with the oldest record. Any other reader
         // gets an error if retention has removed its next record.
-        let from_lsn = if from_lsn == Lsn::NONE { view.first_lsn() } else { from_lsn };
+        let from_lsn = if from_lsn == Lsn::NONE { view.oldest_lsn() } else { from_lsn };
         if from_lsn >= end_lsn {
             return Ok((Vec::new(), from_lsn));
         }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use super::missed::MissedRecord;
 use super::runs::read_runs;
+use crate::cold::ColdBatch;
 use crate::error::{ReadError, is_file_content_error};
 use crate::format::batch::BatchHeader;
 use crate::read::{Records, View};
@@ -108,12 +109,21 @@ impl Streams {
     /// Rebuilds the blanks that may have the queried record, and no others.
     pub(in crate::streams) fn search_index(&self, query: &Query) -> Result<Found, StreamError> {
         let view = self.view();
+        if view.is_tiered() {
+            self.search_tiered(&view, query)
+        } else {
+            self.search_local(&view, query)
+        }
+    }
+
+    /// [`Streams::search_index`] without the cold records.
+    pub(super) fn search_local(&self, view: &View, query: &Query) -> Result<Found, StreamError> {
         let mut bad_files = Vec::new();
         let mut deadline_ms = None;
         // This search has already tried to read the batches of the blanks before this LSN.
         let mut tried_lsn = Lsn::NONE;
         loop {
-            let Candidates { mut found, blanks } = self.candidates(&view, query, &mut bad_files)?;
+            let Candidates { mut found, blanks } = self.candidates(view, query, &mut bad_files)?;
             if blanks.is_empty() {
                 return Ok(found);
             }
@@ -126,7 +136,7 @@ impl Streams {
                 BlankCause::NoFile | BlankCause::Pending => true,
                 _ if blank.lsns.start < tried_lsn => false,
                 // A reader that needs the record does not rely on an earlier failure.
-                _ => matches!(query.key, Key::Sequence(_)) || can_rebuild(&view, blank),
+                _ => matches!(query.key, Key::Sequence(_)) || can_rebuild(view, blank),
             });
             let Some(blank) = untried else {
                 found.damage = blanks.into_iter().find_map(|blank| match blank.cause {
@@ -141,10 +151,10 @@ impl Streams {
 
             let now_ms = view.disk().elapsed_ms();
             let is_late = now_ms > *deadline_ms.get_or_insert(now_ms + INDEX_WAIT_MS);
-            if !is_late || !has_impatient_readers(&view) {
+            if !is_late || !has_impatient_readers(view) {
                 let start_lsn = blank.lsns.start.max(view.first_lsn());
-                tried_lsn = tried_lsn.max(self.rebuild_step(&view, start_lsn)?);
-            } else if can_rebuild(&view, blank) {
+                tried_lsn = tried_lsn.max(self.rebuild_step(view, start_lsn)?);
+            } else if can_rebuild(view, blank) {
                 return Err(rebuilding_error());
             } else {
                 tried_lsn = Lsn::MAX;
@@ -263,7 +273,7 @@ impl Streams {
             extent_start = extent_start.max(extent.end_sequence);
 
             // The index may point to segments that retention has dropped.
-            let first_lsn = self.view().first_lsn().get();
+            let first_lsn = self.view().oldest_lsn().get();
             for entry in entries.iter().filter(|entry| entry.lsn >= first_lsn) {
                 let Some(sequence) = self.first_sequence_from(entry, lsn)? else {
                     continue;
@@ -371,7 +381,7 @@ impl Streams {
             return Ok(None);
         }
 
-        let first_lsn = self.view().first_lsn().get();
+        let first_lsn = self.view().oldest_lsn().get();
         let origin_id = stream.origin_id_of(sequence);
         let lsn_in = |batch: BatchRecords| {
             let record = batch.records.iter().find(|record| record.sequence == sequence);
@@ -430,7 +440,7 @@ impl Streams {
             return Ok(end);
         }
 
-        let log_start = self.view().first_lsn();
+        let log_start = self.view().oldest_lsn();
         let is_stored = |entry: &&BatchEntry| entry.sequence < end && entry.lsn >= log_start.get();
         let Some(entry) = found.entries.first().filter(is_stored) else {
             let may_be_dropped = stream.first_lsn < log_start;
@@ -467,7 +477,7 @@ impl Streams {
         if !is_complete {
             return Ok(None);
         }
-        let log_start = self.view().first_lsn().get();
+        let log_start = self.view().oldest_lsn().get();
         let Some(entry) = entries.first().filter(|entry| entry.lsn >= log_start) else {
             return Ok(Some(VecDeque::new()));
         };
@@ -524,13 +534,13 @@ impl Streams {
         stream.first_lsn..self.committed_lsn().min(stream.records_end())
     }
 
-    /// Reads a batch from the cache of the newest batches, or else from its segment.
+    /// Reads a batch from the cache of the newest batches, or else from its segment or the backup.
     pub(in crate::streams) fn read_batch(
         &self,
         address: BatchAddress,
     ) -> Result<(BatchHeader, BatchBytes), ReadError> {
         let view = self.view();
-        let BatchAddress { lsn, offset } = address;
+        let lsn = address.lsn;
         if let View::Live(shared) = &view
             && let Some(cached) = shared.reads.tail_cache().find(lsn)
         {
@@ -538,21 +548,33 @@ impl Streams {
             return Ok((header, BatchBytes::Hot(cached.bytes)));
         }
 
-        let segments = view.segments();
-        let Some(segment) = segments.find(lsn) else {
-            return Err(ReadError::OutOfRange { lsn, range: view.range() });
-        };
-        let load_index = || segments.index(&segment, view.disk()).ok().flatten();
-        let result = read_batch(view.disk(), &segment, view.read_mode(), load_index, lsn, offset);
-        if let Err(error) = &result
-            && let View::Live(shared) = &view
-            && segments.has(&segment)
-        {
-            // This reports the damage, and starts its repair.
-            shared.scrubber.record_read_error(lsn, error);
+        let result = read_from_segment(&view, address);
+        if result.is_err() && view.is_cold(lsn) {
+            let ColdBatch { header, bytes } = view.cold()?.batch_at(lsn)?;
+            return Ok((header, BatchBytes::Read(bytes)));
         }
         result
     }
+}
+
+fn read_from_segment(
+    view: &View,
+    BatchAddress { lsn, offset }: BatchAddress,
+) -> Result<(BatchHeader, BatchBytes), ReadError> {
+    let segments = view.segments();
+    let Some(segment) = segments.find(lsn) else {
+        return Err(ReadError::OutOfRange { lsn, range: view.range() });
+    };
+    let load_index = || segments.index(&segment, view.disk()).ok().flatten();
+    let result = read_batch(view.disk(), &segment, view.read_mode(), load_index, lsn, offset);
+    if let Err(error) = &result
+        && let View::Live(shared) = view
+        && segments.has(&segment)
+    {
+        // This reports the damage, and starts its repair.
+        shared.scrubber.record_read_error(lsn, error);
+    }
+    result
 }
 
 #[cfg(test)]

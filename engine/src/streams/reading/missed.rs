@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use super::StreamRecords;
 use super::lookup::BatchRecords;
+use crate::cold::{ColdAccess, with_cold_access};
 use crate::error::{Corruption, IoFailure, ReadError};
 use crate::format::checkpoint::Kind;
 use crate::format::version::Fault;
@@ -50,11 +51,21 @@ impl Streams {
         missed: &MissedRecord<'_>,
     ) -> Result<Option<BatchRecords>, StreamError> {
         let view = self.view();
-        if missed.lsns.start >= view.horizon_lsn()? {
+        let may_be_cold = missed.lsns.start < view.cold_lsns().end;
+        if !may_be_cold && missed.lsns.start >= view.horizon_lsn()? {
             return Ok(None);
         }
         self.check_alive(&view, missed)?;
-        let scanned = scan(&view, missed);
+        let scanned = scan(&view, missed).and_then(|scanned| match scanned {
+            Scanned::Found(batch) => Ok(Some(batch)),
+            Scanned::Dropped if view.is_tiered() => {
+                let cold = view.cold_lsns();
+                // The end of the range is the LSN of a later record, or follows the last one.
+                let lsns = missed.lsns.start.max(cold.start)..missed.lsns.end.min(cold.end);
+                self.explain_cold_gap(&view, missed, lsns).map(|()| None)
+            }
+            Scanned::Dropped | Scanned::Unexplained => Ok(None),
+        });
         if scanned.is_err() {
             // The record may have died during the scan (MISSED-1).
             self.check_alive(&view, missed)?;
@@ -69,8 +80,8 @@ impl Streams {
         name: &str,
         sequence: u64,
     ) -> Result<(), StreamError> {
-        let records = StreamRecords::new(self, name, sequence);
-        match records.and_then(|mut records| records.next_record()) {
+        let read = || StreamRecords::new(self, name, sequence)?.next_record();
+        match with_cold_access(ColdAccess::Cached, read) {
             Err(StreamError::Read(ReadError::Corrupt(damage)))
                 if damage.fault == Fault::LivingRecord =>
             {
@@ -135,10 +146,20 @@ impl Streams {
     }
 }
 
-/// Reads all batches that may have a live record, until it is found.
-fn scan(view: &View, missed: &MissedRecord<'_>) -> Result<Option<BatchRecords>, ReadError> {
+/// What the segments tell of a missed record.
+enum Scanned {
+    Found(BatchRecords),
+    /// It may lie before the first segment.
+    Dropped,
+    /// Compaction has not removed it, but a repair may have.
+    Unexplained,
+}
+
+/// Reads all batches in segments that may have a live record, until it is found.
+fn scan(view: &View, missed: &MissedRecord<'_>) -> Result<Scanned, ReadError> {
     let first_lsn = view.current_range().start;
-    let mut may_be_discarded = missed.lsns.start < first_lsn;
+    let mut may_be_dropped = missed.lsns.start < first_lsn;
+    let mut may_be_discarded = false;
     let mut damage = None;
     let mut records = Records::new(view.clone(), missed.lsns.start.max(first_lsn)..Lsn::MAX)?;
     while records.next_lsn() < missed.lsns.end {
@@ -154,10 +175,11 @@ fn scan(view: &View, missed: &MissedRecord<'_>) -> Result<Option<BatchRecords>, 
         };
         let found = BatchRecords::of(&header, &batch, missed.origin_id)?;
         if found.records.iter().any(|record| record.sequence == missed.sequence) {
-            return Ok(Some(found));
+            return Ok(Scanned::Found(found));
         }
         if found.records.back().is_some_and(|record| record.sequence < missed.sequence) {
             // The record follows this one, so no earlier batch has had it.
+            may_be_dropped = false;
             may_be_discarded = false;
             damage = None;
         }
@@ -167,7 +189,9 @@ fn scan(view: &View, missed: &MissedRecord<'_>) -> Result<Option<BatchRecords>, 
         }
     }
     match damage {
-        Some(damage) if !may_be_discarded => Err(damage.into()),
-        _ => Ok(None),
+        _ if may_be_discarded => Ok(Scanned::Unexplained),
+        _ if may_be_dropped => Ok(Scanned::Dropped),
+        Some(damage) => Err(damage.into()),
+        None => Ok(Scanned::Unexplained),
     }
 }

@@ -10,6 +10,7 @@
 //!
 //! Bounds: memory for [`ENTRIES_PER_SEARCH`] index entries, one batch, and one expanded bundle.
 
+mod cold;
 mod counting;
 mod holes;
 pub(super) mod lookup;
@@ -104,7 +105,7 @@ impl StreamRecords {
         sequence: u64,
     ) -> Result<StreamRecords, StreamError> {
         let view = streams.view();
-        let reader = streams.inspect_if_retained(name, view.first_lsn(), |stream| {
+        let reader = streams.inspect_if_retained(name, view.oldest_lsn(), |stream| {
             // Any other stream may have holes that are not committed.
             let is_readable = stream.revision() == Lsn::NONE;
             is_readable.then(|| StreamRecords::of(streams, &view, stream, sequence))
@@ -245,7 +246,7 @@ impl StreamRecords {
             return Ok(());
         }
         // This comes first, because the log may drop a record for a hole that is not loaded yet.
-        let first_lsn = self.streams.view().first_lsn();
+        let first_lsn = self.streams.view().oldest_lsn();
         let has_unread = self.unread_end()?.is_some();
         if has_unread && self.seek_in_buffer() && self.buffer[0].lsns().start < first_lsn {
             return Err(self.gap_error(self.next_sequence));
@@ -384,7 +385,7 @@ impl StreamRecords {
                 // The record after a new hole may be newer than `committed_lsn`, so start over.
                 return Ok(true);
             }
-            if end.lsn <= self.streams.view().first_lsn() {
+            if end.lsn <= self.streams.view().oldest_lsn() {
                 // Retention has dropped all records, and the index may have forgotten them.
                 return Err(self.gap_error(self.next_sequence));
             }
@@ -404,7 +405,7 @@ impl StreamRecords {
         let batch = match self.streams.read_pieces(self.current_extent().stream_id, &entry) {
             Ok(batch) => batch,
             // Retention has dropped the batch since the search.
-            Err(_) if entry.lsn < self.streams.view().first_lsn().get() => {
+            Err(_) if entry.lsn < self.streams.view().oldest_lsn().get() => {
                 return Err(self.gap_error(self.next_sequence));
             }
             Err(error) => return Err(error.into()),
@@ -428,11 +429,14 @@ impl StreamRecords {
         if is_in_flight && self.would_search_files_in_vain(end) {
             return Ok(false);
         }
-        let found = self.streams.search_index(&self.query(end))?;
+        let found = match self.streams.search_index(&self.query(end)) {
+            // A reader of new records does not wait for the backup.
+            Err(error) if error.is_cold() && self.is_next_uncommitted() => return Ok(false),
+            found => found?,
+        };
         if let Some(damage) = found.damage {
             // A record that is not committed is absent from the index for another reason.
-            let committed = self.streams.committed_stream(&self.name);
-            if committed.is_some_and(|stream| stream.next_sequence <= self.next_sequence) {
+            if self.is_next_uncommitted() {
                 return Ok(false);
             }
             return Err(damage.into());
@@ -448,6 +452,11 @@ impl StreamRecords {
         Ok(found.is_complete)
     }
 
+    fn is_next_uncommitted(&self) -> bool {
+        let committed = self.streams.committed_stream(&self.name);
+        committed.is_some_and(|stream| stream.next_sequence <= self.next_sequence)
+    }
+
     fn query(&self, end: StreamEnd) -> Query {
         Query {
             stream_id: self.current_extent().stream_id,
@@ -457,11 +466,12 @@ impl StreamRecords {
         }
     }
 
-    /// Whether a search would read index files only to find nothing, because the next record is not
-    /// committed yet.
+    /// Whether a search would read index files or the backup only to find nothing, because the next
+    /// record is not committed yet.
     fn would_search_files_in_vain(&self, end: StreamEnd) -> bool {
         let query = Query { entries_max: 1, ..self.query(end) };
-        if !self.streams.index.lock().look_up(&query).needs_files() {
+        let may_be_cold = self.streams.view().is_cold(query.lsns.start);
+        if !may_be_cold && !self.streams.index.lock().look_up(&query).needs_files() {
             return false;
         }
         let committed = self.streams.committed_streams(&[self.stream_id]).pop();

@@ -26,9 +26,11 @@ const REFRESH_PAUSE_MS: u64 = 1000;
 impl Streams {
     /// A clone of the stream's state, trimmed to the records that retention has not yet dropped.
     pub(in crate::streams) fn retained(&self, stream: &Stream) -> Result<Stream, StreamError> {
-        let first_lsn = self.view().first_lsn();
+        let view = self.view();
+        let first_lsn = view.first_lsn();
         let mut stream = stream.clone();
-        if may_have_dropped_records(&stream, first_lsn) {
+        // In a tiered log, only operations remove records (COLD-1).
+        if may_have_dropped_records(&stream, first_lsn) && !view.is_tiered() {
             // A stream that has lost all records is cached too, so its next record needs no search.
             let first_sequence = match self.first_sequence_cached(stream.id, first_lsn)? {
                 _ if stream.last_lsn < first_lsn => stream.next_sequence,
@@ -64,6 +66,7 @@ impl Streams {
         let first_lsn = view.first_lsn();
         let cache = self.first_records.lock();
         if first_lsn <= cache.refreshed_lsn.max(Lsn::FIRST)
+            || view.is_tiered()
             || view.disk().elapsed_ms() < cache.next_refresh_ms
         {
             return;

@@ -74,7 +74,7 @@ impl ReplicaStreams {
     /// Like [`ReplicaStreams::log_consumers`], as of the commit LSN.
     #[must_use]
     pub fn committed_log_consumers(&self) -> (Vec<ConsumerInfo>, Lsn) {
-        let first_lsn = self.log.first_lsn();
+        let first_lsn = self.log.oldest_lsn();
         let live = self.streams.lock();
         let committed_lsn = self.streams.committed_lsn();
         (live.table.log_consumers_before(first_lsn, committed_lsn), committed_lsn)

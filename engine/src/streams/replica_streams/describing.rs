@@ -36,8 +36,8 @@ impl ReplicaStreams {
     /// # Errors
     /// As for [`ReplicaStreams::info`].
     pub fn brief_info(&self, stream: &str) -> Result<StreamInfo, StreamError> {
-        let first_lsn = self.streams.view().first_lsn();
-        let found = self.streams.inspect_if_retained(stream, first_lsn, |stream| {
+        let oldest_lsn = self.streams.view().oldest_lsn();
+        let found = self.streams.inspect_if_retained(stream, oldest_lsn, |stream| {
             let mut info = stream.describe_without_notes(&ConsumerFilter::None);
             info.overruled = self.overruled(stream);
             Some(info)

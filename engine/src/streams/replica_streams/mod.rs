@@ -40,6 +40,7 @@ use super::replay::{Finality, StoredTable, replay};
 use super::retention::StreamRetention;
 use super::shared::{LiveTable, Streams, TableGuard, leads, timeline_of};
 use super::table::{ConsumerFilter, ConsumerInfo, Expiry, PendingEnds, StreamInfo, StreamPage};
+use crate::cold::Tiering;
 use crate::error::{AppendError, ChangeError, IoFailure};
 use crate::format::version::FormatLevel;
 use crate::log::shared::LogShared;
@@ -152,6 +153,7 @@ impl ReplicaStreams {
         if self.confirm_leadership(&mut live) {
             live.table.advance(committed_lsn);
             live.table.settle(committed_lsn);
+            self.publish_tiering(&live, committed_lsn);
             return Ok(());
         }
         self.catch_up(&mut live, committed_lsn, Finality::Committed)
@@ -188,7 +190,20 @@ impl ReplicaStreams {
             let checkpoint = self.log.newest_checkpoint()?;
             live.table = StoredTable { checkpoint, has_streams: true }.load(&view)?;
         }
-        replay(&view, &mut live.table, end_lsn, finality)
+        let result = replay(&view, &mut live.table, end_lsn, finality);
+        self.publish_tiering(live, self.streams.committed_lsn());
+        result
+    }
+
+    /// Tells the log and its readers whether a committed operation has made it tiered.
+    fn publish_tiering(&self, live: &LiveTable, committed_lsn: Lsn) {
+        let cold = self.shared().reads.cold();
+        let tiering = live.table.tiering_at(committed_lsn);
+        // A table that is about to be replaced by that of a snapshot may lack the operation.
+        let has_passed = |known: Tiering| known.lsn < committed_lsn.min(live.table.end_lsn());
+        if tiering.is_some() || cold.tiering().is_some_and(has_passed) {
+            cold.set_tiering(tiering);
+        }
     }
 
     /// Extends the table to the end of the log, for appends in an epoch that this replica leads.
@@ -413,7 +428,8 @@ impl ReplicaStreams {
         let start_lsn = self.shared().epochs.lock().start_after_others(lineage_id)?;
         let young_ms = self.shared().clock.now_ms().saturating_sub(NEW_LINEAGE_MS);
         // A log that cannot be searched counts as new, because that deletes nothing.
-        let is_old = self.streams.view().lsn_at_time(young_ms).is_ok_and(|lsn| lsn > start_lsn);
+        let is_old =
+            self.streams.view().local_lsn_at_time(young_ms).is_ok_and(|lsn| lsn > start_lsn);
         (!is_old).then_some(start_lsn)
     }
 

@@ -37,6 +37,15 @@ impl ReplicaStreams {
         AllDue { operations: bundle(operations, SpaceUse::Trims), search_error }
     }
 
+    /// Finds a trim for each stream that has records before `oldest_lsn`, which must not be before
+    /// the start of the log. A leader appends them before it tiers the log.
+    ///
+    /// # Errors
+    /// The index of streams or a record cannot be read.
+    pub fn implied_trims(&self, oldest_lsn: Lsn) -> Result<Vec<DueOperation>, StreamError> {
+        self.retention.implied_trims(oldest_lsn)
+    }
+
     /// Whether a full disk should shorten the pause before the next checkpoint: it is small, or may
     /// free space.
     #[must_use]

@@ -20,7 +20,7 @@ pub struct StreamSize {
     pub name: Arc<str>,
     /// Whether it has the note [`TOPIC_NOTE`], as the first partition of a topic does.
     pub is_topic: bool,
-    /// The length of its own records, before compression.
+    /// The length of its own records, local and cold, before compression.
     pub bytes: u64,
 }
 
@@ -36,7 +36,7 @@ pub(in crate::streams) fn sizes_in(
     streams: &Streams,
     prefix: &str,
 ) -> impl Iterator<Item = StreamSize> {
-    let first_lsn = streams.view().first_lsn();
+    let oldest_lsn = streams.view().oldest_lsn();
     let mut next = Some(prefix.to_owned());
     let pages = iter::from_fn(move || {
         let first = next.take()?;
@@ -48,7 +48,7 @@ pub(in crate::streams) fn sizes_in(
                 page.push(StreamSize {
                     name: Arc::clone(&stream.name),
                     is_topic: stream.options().notes.contains_key(TOPIC_NOTE),
-                    bytes: stream.own_bytes_from(first_lsn),
+                    bytes: stream.own_bytes_from(oldest_lsn),
                 });
             }
             selected.next().map(|stream| stream.name.to_string())

@@ -72,6 +72,8 @@ pub struct StreamsSummary {
     pub streams: u64,
     /// The approximate size of their records in bytes.
     pub bytes: u64,
+    /// An estimate of the part of them that only the backup of a tiered log has.
+    pub cold_bytes: u64,
     /// Length of deleted, expired and trimmed records that are still on the disk, because other
     /// records need their segments, or compaction has not removed them yet.
     pub dead_bytes: u64,
@@ -330,7 +332,7 @@ impl ReplicaStreams {
         let mut summary = StreamsSummary::default();
         let wall_clock_ms = self.log.shared().clock.now_ms();
         self.streams.with_table(|table| {
-            let retained = first_lsn.get()..table.end_lsn().get();
+            let retained = self.log.oldest_lsn().get()..table.end_lsn().get();
             summary.add_consumers(None, table.log_positions(), &retained);
             summary.open_transactions = table.open_transaction_count();
             summary.oldest_transaction = OldestTransaction::of(table, wall_clock_ms);
@@ -338,11 +340,12 @@ impl ReplicaStreams {
         let oldest_lsn = self.add_streams(&mut summary, first_lsn);
 
         let stored_bytes = self.stored_bytes.lock().count(&self.streams);
-        summary.dead_bytes = stored_bytes.saturating_sub(summary.bytes);
+        let local_bytes = summary.bytes.saturating_sub(summary.cold_bytes);
+        summary.dead_bytes = stored_bytes.saturating_sub(local_bytes);
         // Report a holder only if removed bytes exceed live bytes even after allowing for the error
         // of the index's estimate.
         let uncertain_bytes = self.streams.index.lock().tallies.uncertain_bytes_from(first_lsn);
-        if summary.dead_bytes.saturating_sub(uncertain_bytes) > summary.bytes {
+        if summary.dead_bytes.saturating_sub(uncertain_bytes) > local_bytes {
             summary.holder = self.holder(summary.oldest.as_deref(), oldest_lsn);
         }
         summary.held_back =
@@ -384,7 +387,9 @@ impl ReplicaStreams {
 
     /// Adds all streams with their bytes and consumers to a summary, and names the oldest stream.
     /// Returns the first LSN that this stream needs, or [`Lsn::MAX`] if no stream has records.
-    fn add_streams(&self, summary: &mut StreamsSummary, first_lsn: Lsn) -> Lsn {
+    fn add_streams(&self, summary: &mut StreamsSummary, local_lsn: Lsn) -> Lsn {
+        // Cold records are retained too.
+        let first_lsn = self.log.oldest_lsn().min(local_lsn);
         // Streams whose oldest records were dropped with their segments. Their first retained
         // record has to be looked up in the index, without the lock of the table.
         let mut partly_dropped = Vec::new();
@@ -393,7 +398,9 @@ impl ReplicaStreams {
             if !stream.name.starts_with(RESERVED_PREFIX) {
                 summary.streams += 1;
             }
-            summary.bytes += stream.own_bytes_from(first_lsn);
+            let bytes = stream.own_bytes_from(first_lsn);
+            summary.bytes += bytes;
+            summary.cold_bytes += bytes.saturating_sub(stream.own_bytes_from(local_lsn));
 
             let needs_search = stream.first_lsn < first_lsn && !stream.consumers.is_empty();
             if needs_search && partly_dropped.len() < INDEX_SEARCHES_MAX {
@@ -454,6 +461,10 @@ impl ReplicaStreams {
 
     /// A warning, if the log's retention removes records that this stream's settings would keep.
     pub(in crate::streams) fn overruled(&self, stream: &Stream) -> Option<String> {
+        // No limit of a tiered log deletes a record.
+        if self.log.tiering().is_some() {
+            return None;
+        }
         let shared = self.log.shared();
         let keeps_keys = stream.options().keys.is_some()
             && stream.settings().is_none_or(|settings| !settings.has_retention());

@@ -37,12 +37,45 @@ pub struct LogUsage {
     /// The part of the free space that new segments may use. Only the log's writer knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headroom_bytes: Option<u64>,
-    /// The length of the live records of streams, before compression.
+    /// The length of the live records of streams on this disk, before compression.
     pub living_bytes: u64,
+    /// The same for those that only the backup has. `None` unless the log is tiered. The split
+    /// between the two is an estimate, which spreads each stream evenly over its LSNs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cold_bytes: Option<u64>,
     /// The length of the dead records that are still stored, before compression.
     pub dead_bytes: u64,
     /// What keeps the dead records.
     pub hold: Option<Hold>,
+}
+
+/// The length of the segment files of a tiered log, on each side of its archived end.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ArchivedBytes {
+    /// The sealed segments that the backup has been shown to have.
+    pub archived_bytes: u64,
+    /// The other sealed segments.
+    pub waiting_bytes: u64,
+}
+
+impl ArchivedBytes {
+    /// Adds up the segments. Does not wait for the disk.
+    #[must_use]
+    pub fn of(log: &Log) -> ArchivedBytes {
+        let archived_lsn = log.archived().end_lsn;
+        let mut total = ArchivedBytes::default();
+        for segment in log.shared().reads.segments().all() {
+            if !segment.is_sealed() {
+                continue;
+            }
+            if segment.header.base_lsn < archived_lsn {
+                total.archived_bytes += segment.file_bytes();
+            } else {
+                total.waiting_bytes += segment.file_bytes();
+            }
+        }
+        total
+    }
 }
 
 /// What keeps dead records on the disk.
@@ -170,10 +203,14 @@ impl LogUsage {
     ) -> Result<LogUsage, StreamError> {
         let view = streams.view();
         let first_lsn = view.first_lsn();
+        let tiering = streams.with_table(StreamTable::tiering);
+        let retained_lsn = tiering.map_or(first_lsn, |tiering| tiering.oldest_lsn);
+        let mut retained_bytes: u64 = 0;
         let mut living_bytes = 0;
         let mut oldest = None;
         let mut oldest_lsn = Lsn::MAX;
         streams.scan(|stream| {
+            retained_bytes += stream.own_bytes_from(retained_lsn);
             living_bytes += stream.own_bytes_from(first_lsn);
             if let Some(lsn) = stream.needed_lsn_from(first_lsn)
                 && lsn < oldest_lsn
@@ -189,7 +226,14 @@ impl LogUsage {
         let uncertain_bytes = streams.index.lock().tallies.uncertain_bytes_from(first_lsn);
         let hold = (dead_bytes > uncertain_bytes.min(living_bytes / 8))
             .then(|| find_hold(streams, removal, oldest.as_deref(), oldest_lsn));
-        Ok(LogUsage { living_bytes, dead_bytes, hold, ..LogUsage::of_files(view.disk())? })
+        let cold_bytes = tiering.map(|_| retained_bytes.saturating_sub(living_bytes));
+        Ok(LogUsage {
+            living_bytes,
+            cold_bytes,
+            dead_bytes,
+            hold,
+            ..LogUsage::of_files(view.disk())?
+        })
     }
 }
 

@@ -17,6 +17,7 @@
 //! | `batching` | lets operations wait on a full disk |
 //! | `overdue` | finds the transactions to abort |
 //! | `idle_producers` | finds the Kafka producers to forget |
+//! | `implied` | finds the trims that a log needs before it is tiered |
 //! | `sparing` | lets trims wait for open transactions |
 //!
 //! Invariants
@@ -35,6 +36,7 @@ pub(in crate::streams) mod ages;
 pub(in crate::streams) mod batching;
 mod due;
 mod idle_producers;
+mod implied;
 mod measurement;
 mod overdue;
 pub(in crate::streams) mod proposal;

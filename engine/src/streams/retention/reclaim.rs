@@ -457,8 +457,7 @@ impl StreamRetention {
             state.irreversible_lsn = state.irreversible_lsn.max(*oldest_lsn);
         }
         let trusted_ms = Retention::now_ms(shared);
-        let window_start_lsn =
-            view.lsn_at_time_or_damage(trusted_ms.saturating_sub(pass.undo_ms))?;
+        let window_start_lsn = view.local_lsn_at_time(trusted_ms.saturating_sub(pass.undo_ms))?;
         let is_full_soon = state.is_nearly_full && self.compactor.is_filling_disk(window_start_lsn);
         if (pass.is_disk_full || is_full_soon)
             && let Some(checkpoint_lsn) = newest_checkpoint
@@ -467,7 +466,7 @@ impl StreamRetention {
         }
         let mut undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon.lsn());
         if let Some(restorable) = shared.compaction.restorable_lsns() {
-            let short_lsn = view.lsn_at_time_or_damage(trusted_ms.saturating_sub(SHORT_UNDO_MS))?;
+            let short_lsn = view.local_lsn_at_time(trusted_ms.saturating_sub(SHORT_UNDO_MS))?;
             if let Some(lsn) = boundary_with_backup(undo_lsn, short_lsn, &restorable) {
                 state.irreversible_lsn = state.irreversible_lsn.max(lsn);
                 undo_lsn = undo_lsn.max(lsn);

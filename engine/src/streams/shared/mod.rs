@@ -11,6 +11,7 @@
 //! Threads: any. The table is locked while records get their LSNs, and never while an appender
 //! waits for the disk. The table's lock is not held when the index is locked.
 
+pub(super) mod cold_searches;
 mod expanded_bytes;
 pub(super) mod first_records;
 mod guard;
@@ -19,6 +20,7 @@ pub(super) mod last_times;
 
 use std::ops::ControlFlow;
 
+use self::cold_searches::ColdSearches;
 use self::first_records::FirstRecords;
 pub(super) use self::guard::TableGuard;
 use self::indexing::IndexLocks;
@@ -49,6 +51,8 @@ pub(super) struct Streams {
     live: Mutex<LiveTable>,
     /// Neither the table nor the index is locked while this is.
     pub(super) first_records: Mutex<FirstRecords>,
+    /// Neither is locked while this is, either.
+    pub(super) cold_searches: Mutex<ColdSearches>,
     pub(super) index: Mutex<Index>,
     index_locks: IndexLocks,
     /// The unfinished removal of dead entries from the index. Locked before `index_locks`.
@@ -160,6 +164,7 @@ impl Streams {
         let mut table = stored.load(&view)?;
         check_log_reaches_table(&view, &table)?;
         replay(&view, &mut table, committed_lsn(&view), Finality::Committed)?;
+        view.cold_state().set_tiering(table.tiering());
 
         // The sequence numbers of lost records may be assigned again. Entries for both the lost and
         // the new records would break the order in an index file, so the index is rebuilt from the
@@ -186,6 +191,7 @@ impl Streams {
                 other_producer_count: 0,
             }),
             first_records: Mutex::default(),
+            cold_searches: Mutex::default(),
             index: Mutex::new(index),
             index_locks: IndexLocks::default(),
             index_purge: Mutex::default(),
@@ -209,6 +215,7 @@ impl Streams {
     /// Switches to a newer view of the same directory, after applying its new records to the table.
     pub(super) fn set_view(&self, view: View) -> Result<(), StreamError> {
         replay(&view, &mut self.lock().table, committed_lsn(&view), Finality::Committed)?;
+        view.cold_state().set_tiering(self.with_table(StreamTable::tiering));
         *self.view.lock() = view;
         Ok(())
     }
@@ -349,7 +356,7 @@ impl Streams {
 
     /// Describes the consumers of the whole log. Also returns the table's end LSN.
     pub(super) fn log_consumers(&self) -> (Vec<ConsumerInfo>, Lsn) {
-        let first_lsn = self.view().first_lsn();
+        let first_lsn = self.view().oldest_lsn();
         self.with_table_and_lsn(|table| table.log_consumers(first_lsn))
     }
 

@@ -14,6 +14,7 @@ use super::metadata::{DeletedName, LostRange, Metadata, is_remembered};
 use super::producers::StoredRequest;
 use super::undo::Undo;
 use super::{Stream, StreamTable};
+use crate::cold::Tiering;
 use crate::format::bundle::Bundle;
 use crate::format::bytes::to_usize;
 use crate::format::version::Fault;
@@ -140,6 +141,7 @@ impl StreamTable {
                 });
             }
             Operation::Erase { end_lsn } => self.erase(lsn, Lsn::new(*end_lsn)),
+            Operation::Tier { oldest_lsn } => self.tier(lsn, *oldest_lsn),
             Operation::Logs(logs) => self.replace_logs(lsn, logs),
             Operation::Fence { stream, token } => {
                 self.change_stream(lsn, stream, |stream| stream.fence(token));
@@ -364,6 +366,30 @@ impl StreamTable {
             }
         });
         self.logs_or_erase_lsn = lsn;
+    }
+
+    fn tier(&mut self, lsn: Lsn, oldest_lsn: Option<Lsn>) {
+        self.change_metadata(lsn, |metadata| {
+            metadata.tiering = oldest_lsn.map(|oldest_lsn| Tiering { lsn, oldest_lsn });
+            metadata.erase_lsn.get_or_insert(Lsn::NONE);
+        });
+        self.logs_or_erase_lsn = lsn;
+        if let Some(oldest_lsn) = oldest_lsn
+            && !self.is_archive
+        {
+            self.raise_first_lsns(lsn, oldest_lsn);
+        }
+    }
+
+    /// Tells the streams that they have no record before `oldest_lsn`. A trim cannot do that for a
+    /// stream that loses no record.
+    fn raise_first_lsns(&mut self, lsn: Lsn, oldest_lsn: Lsn) {
+        let is_too_low = |stream: &&Stream| stream.needed_lsn().is_some_and(|lsn| lsn < oldest_lsn);
+        let streams = self.named_from("").filter(is_too_low);
+        let names: Vec<Arc<str>> = streams.map(|stream| Arc::clone(&stream.name)).collect();
+        for name in names {
+            self.change_stream(lsn, &name, |stream| stream.first_lsn = oldest_lsn);
+        }
     }
 
     fn configure(&mut self, lsn: Lsn, name: &str, change: &OptionsChange) {

@@ -54,6 +54,7 @@ impl StreamTable {
             | Operation::Logs(_)
             | Operation::ProduceBatches(_)
             | Operation::Transaction { .. }
+            | Operation::Tier { .. }
             | Operation::Erase { .. } => {}
         }
         self.check_no_lost_operations()

@@ -306,6 +306,17 @@ impl StreamTable {
         input: &mut dyn Read,
         mut on_stream: impl FnMut(&mut StreamTable, Stream) -> io::Result<()>,
     ) -> io::Result<Option<StreamTable>> {
+        let Some(mut table) = StreamTable::read_metadata(input)? else { return Ok(None) };
+        while let Some(encoded) = EncodedStream::read(input)? {
+            on_stream(&mut table, encoded.decode()?)?;
+        }
+        Ok(Some(table))
+    }
+
+    /// Reads a saved table up to its first stream. `None` if `input` is not a table.
+    pub(in crate::streams) fn read_metadata(
+        input: &mut dyn Read,
+    ) -> io::Result<Option<StreamTable>> {
         let mut magic = [0; MAGIC.len()];
         match input.read_exact(&mut magic) {
             Ok(()) => {}
@@ -326,10 +337,6 @@ impl StreamTable {
         // covers, which is in the same segment.
         for deleted in &mut table.metadata.deleted {
             deleted.lsn = Lsn::new(end_lsn.get() - 1);
-        }
-
-        while let Some(encoded) = EncodedStream::read(input)? {
-            on_stream(&mut table, encoded.decode()?)?;
         }
         Ok(Some(table))
     }

@@ -4,8 +4,10 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
+use super::StreamTable;
 use super::consumers::Positions;
 use crate::Lsn;
+use crate::cold::Tiering;
 use crate::streams::logs::KnownLogs;
 use crate::streams::names::TRANSACTIONS_PREFIX;
 
@@ -33,6 +35,21 @@ pub(super) struct Metadata {
     /// The greatest `end_lsn` of an erasure. `None` while compaction is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) erase_lsn: Option<Lsn>,
+    /// Set while old records may be only in the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) tiering: Option<Tiering>,
+}
+
+impl StreamTable {
+    /// Whether the log is tiered, perhaps by an operation that is not committed.
+    pub(in crate::streams) fn tiering(&self) -> Option<Tiering> {
+        self.metadata.tiering
+    }
+
+    /// [`StreamTable::tiering`] as it was before the record at `lsn` was applied.
+    pub(in crate::streams) fn tiering_at(&self, lsn: Lsn) -> Option<Tiering> {
+        self.metadata_at(lsn).tiering
+    }
 }
 
 /// The name of a deleted stream. Checkpoints store only `name` and `is_expired`.

@@ -35,6 +35,7 @@ impl StreamTable {
                 | Operation::Commit { stream: None, .. }
                 | Operation::AcceptLoss { .. }
                 | Operation::Erase { .. }
+                | Operation::Tier { .. }
         ) {
             self.removal_lsn = lsn;
         }

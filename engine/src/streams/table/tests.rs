@@ -144,6 +144,34 @@ fn table_of(choices: &[u8]) -> StreamTable {
     table
 }
 
+#[test]
+fn tiering_raises_the_bounds_that_are_too_low() {
+    let mut table = StreamTable::new(Lsn::FIRST);
+    for name in ["low", "high"] {
+        let lsn = table.end_lsn();
+        let settings = StreamSettings::default();
+        let stream = name.to_owned();
+        table.apply_operation(
+            lsn,
+            &Operation::Create { stream, time_ms: 1, settings, branch: None },
+        );
+        let slot = table.find_slot(name).unwrap();
+        table.apply_records(slot, lsn.next(), 0, [5, 5].into_iter());
+        table.advance(lsn.plus(3));
+    }
+    // This trim leaves the bound at the removed record.
+    let trim = Operation::Trim { stream: "low".to_owned(), first_sequence: 1, first_lsn: 0 };
+    table.apply_operation(Lsn::new(7), &trim);
+    table.apply_operation(Lsn::new(8), &Operation::Tier { oldest_lsn: Some(Lsn::new(3)) });
+    table.advance(Lsn::new(9));
+
+    let bounds =
+        |table: &StreamTable| ["low", "high"].map(|name| table.find(name).unwrap().first_lsn.get());
+    assert_eq!(bounds(&table), [3, 5]);
+    table.roll_back(Lsn::new(8));
+    assert_eq!(bounds(&table), [2, 5]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 

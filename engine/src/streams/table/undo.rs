@@ -208,8 +208,8 @@ impl StreamTable {
         clones.into_values().filter(|clone| clone.last_lsn < lsn).collect()
     }
 
-    /// The table's metadata before the record at `lsn`. Only its list of logs and its `erase_lsn`
-    /// are reliable: the other fields may be newer.
+    /// The table's metadata before the record at `lsn`. Only its list of logs, its `erase_lsn` and
+    /// its `tiering` are reliable: the other fields may be newer.
     pub(super) fn metadata_at(&self, lsn: Lsn) -> &Metadata {
         if self.logs_or_erase_lsn < lsn {
             return &self.metadata;

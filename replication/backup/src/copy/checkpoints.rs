@@ -10,6 +10,7 @@ use std::time::Duration;
 use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 
+use super::tiering::peek_tiering;
 use super::{Copier, OBJECT_BYTES};
 use crate::BackupError;
 use crate::manifest::{Checkpoint, MANIFEST, digest};
@@ -78,7 +79,7 @@ impl Copier {
 
     /// Copies a checkpoint, if it is newer than the backup's newest checkpoint, is not before the
     /// horizon of any object, and the backup contains the records that it covers. A restore to it
-    /// begins at `first_lsn`.
+    /// begins at `first_lsn`, unless it is tiered (COPY-13).
     pub(super) fn copy_checkpoint(
         &mut self,
         mut source: SourceCheckpoint,
@@ -95,6 +96,9 @@ impl Copier {
         if !is_newer || !(horizon_lsn..=span.end_place().lsn).contains(&source.lsn) {
             return Ok(());
         }
+        let span_lsn = span.start_place().lsn;
+        let tiering = peek_tiering(&mut source)?;
+        let first_lsn = tiering.map_or(first_lsn, |tiering| tiering.oldest_lsn.max(span_lsn));
 
         // If the manifest has vanished, the backup disk may be unmounted, and nothing must be
         // written under its mount point. For an idle log, no earlier step has noticed that.
@@ -107,6 +111,7 @@ impl Copier {
             time_ms: source.time_ms,
             first_lsn: first_lsn.min(source.lsn).get(),
             parts: Vec::new(),
+            is_tiered: tiering.is_some(),
             owner_tag,
         };
         loop {

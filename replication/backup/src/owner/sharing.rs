@@ -10,16 +10,25 @@
 //!  OWNER-4. A position among records that the log has compacted away proves nothing: its checksum
 //!           is gone, and two lineages can have the same epoch.
 //!           Test: `a_position_in_a_gap_of_another_history_is_not_shared` in owner/tests.rs.
+//!  OWNER-5. A log with cold records shares all objects before its start, or is refused.
+//!           Test: `cold_records_that_cannot_be_shared_stop_the_swap` in owner/tests/tiered.rs.
+//!  OWNER-6. Pages stay unread only if the new history shares them whole.
+//!           Test: `a_short_recovery_keeps_the_old_pages_unread` in owner/tests/tiered.rs.
 //!
 //! Bounds: one small read of the log for each object after the divergence.
+
+use std::cell::RefCell;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
 
 use crate::BackupError;
 use crate::elements::{ElementCursor, disk_order};
-use crate::fetch::read_manifest;
+use crate::fetch::{read_suffix, retry_if_busy};
+use crate::forks::{History, read_histories};
 use crate::manifest::{Base, Manifest, Span};
+use crate::omitted::complete;
+use crate::outline::{Outline, Skipped};
 use crate::source::{Source, SourceStart, SourceState};
 use crate::store::Store;
 
@@ -34,8 +43,93 @@ pub fn shared_end(
     end_lsn: Lsn,
 ) -> Result<Lsn, BackupError> {
     let state = SourceState { commit_lsn: end_lsn, ..source.state()? };
-    let spans = shared_spans(&read_manifest(store)?, source, &state)?;
+    let present = read_present(store, source, end_lsn)?;
+    let spans = shared_spans(&present.sparse, source, &state)?;
     Ok(spans.last().map_or(Lsn::NONE, |span| span.end_place().lsn))
+}
+
+/// Whether a swap would keep the records before the start of a tiered source that is recovered up
+/// to `end_lsn` (OWNER-5). Changes nothing.
+///
+/// # Errors
+/// The manifest or the source cannot be read.
+pub fn can_share_cold_records(
+    store: &dyn Store,
+    source: &mut dyn Source,
+    end_lsn: Lsn,
+) -> Result<bool, BackupError> {
+    let state = SourceState { commit_lsn: end_lsn, ..source.state()? };
+    let present = read_present(store, source, end_lsn)?;
+    let skipped_end = present.skipped.as_ref().map(|skipped| skipped.end);
+    let forks = read_histories(store, &present.sparse, skipped_end)?;
+    let older = forks.iter().rev().filter_map(History::manifest);
+    let newest_first = std::iter::once(&present.sparse).chain(older);
+    Ok(has_cold_records_of(&longest_shared_spans(newest_first, source, &state)?, &state))
+}
+
+/// The present history, without abridged pages, as far back as a swap for this source reads it.
+fn read_present(
+    store: &dyn Store,
+    source: &mut dyn Source,
+    end_lsn: Lsn,
+) -> Result<Outline, BackupError> {
+    let source = RefCell::new(source);
+    retry_if_busy(|| {
+        let mut outline = read_suffix(store, &mut |outline| {
+            is_enough_for_swap(store, outline, &mut **source.borrow_mut(), end_lsn)
+        })?;
+        outline.expand(store, |_, _| true)?;
+        Ok(outline)
+    })
+}
+
+/// Whether the shared spans have every live record before the start of the source (OWNER-5).
+pub(super) fn has_cold_records_of(shared: &[Span], state: &SourceState) -> bool {
+    shared.last().is_some_and(|span| {
+        span.has_live_records_of_end()
+            && disk_order(span.end_place()) >= disk_order(start_of(state))
+    })
+}
+
+/// Whether a swap for this source can do without the pages that `outline` has skipped (OWNER-6).
+pub(super) fn is_enough_for_swap(
+    store: &dyn Store,
+    outline: &mut Outline,
+    source: &mut dyn Source,
+    end_lsn: Lsn,
+) -> Result<bool, BackupError> {
+    let state = SourceState { commit_lsn: end_lsn, ..source.state()? };
+    outline.expand(store, |_, _| true)?;
+    // A newer spare manifest takes the place of this one, and is read whole.
+    let Outline { sparse: present, skipped: Some(skipped), .. } = complete(store, outline)?.outline
+    else {
+        return Ok(false);
+    };
+    if !continues(&shared_spans(&present, source, &state)?, &skipped) {
+        return Ok(false);
+    }
+    // A fork that gets a new base must share a checkpoint that was read, and the new history may be
+    // that of a fork.
+    let oldest = present.spans[skipped.span_index].checkpoints.first();
+    let least_lsn = oldest.map_or(u64::MAX, |oldest| oldest.lsn).max(skipped.horizon_lsn.get());
+    let mut bases = present.forks.iter().filter_map(|fork| fork.base_after(skipped.end));
+    Ok(bases.all(|base| base.checkpoint_lsn >= least_lsn))
+}
+
+/// Whether the shared spans go on after the skipped pages, with a checkpoint that is not before the
+/// horizon of any skipped object (OWNER-3).
+pub(super) fn continues(shared: &[Span], skipped: &Skipped) -> bool {
+    shared.get(skipped.span_index).is_some_and(|span| {
+        span.objects.first().is_some_and(|first| first.start == skipped.end)
+            && span.checkpoints.last().is_some_and(|last| last.lsn >= skipped.horizon_lsn.get())
+    })
+}
+
+fn start_of(state: &SourceState) -> LogPosition {
+    match state.start {
+        SourceStart::Trimmed(start) => start.at,
+        SourceStart::First | SourceStart::Unknown => LogPosition::START,
+    }
 }
 
 /// The longest part of any of these histories that the committed records of `source` continue.
@@ -76,10 +170,7 @@ fn last_shared_end(
     if history.log_id != state.log_id {
         return Ok(None);
     }
-    let source_start = match state.start {
-        SourceStart::Trimmed(start) => start.at,
-        SourceStart::First | SourceStart::Unknown => LogPosition::START,
-    };
+    let source_start = start_of(state);
     let newest_first = history.spans.iter().flat_map(|span| &span.objects).rev();
     for (newer_count, end) in newest_first.map(|object| object.end).enumerate() {
         if disk_order(end) < disk_order(source_start) {

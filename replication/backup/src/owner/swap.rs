@@ -42,7 +42,9 @@ pub struct NewLog<'a> {
     pub lineage_id: u128,
     /// The log continues with the records below this LSN, whether or not they were committed.
     pub end_lsn: Lsn,
-    /// Has those records, in any lineage.
+    /// Whether the log is tiered, and only the backup has the records before the start of `source`.
+    pub has_cold_records: bool,
+    /// Has the records of the log, in any lineage.
     pub source: Box<dyn Source + 'a>,
 }
 
@@ -78,6 +80,7 @@ impl<'a> Swap<'a> {
     /// # Errors
     /// [`BackupError::Busy`] if log 1 no longer has the head in `heads`, and
     /// [`BackupError::Replaced`] if a recovery has replaced the new owner already.
+    /// [`BackupError::UnsharedColdRecords`] if a new history would lack cold records.
     ///
     /// # Panics
     /// If `logs` lacks log 1.

@@ -4,6 +4,7 @@ mod losses;
 mod overtaken;
 mod random;
 mod store;
+mod tiered;
 mod world;
 
 use std::collections::BTreeSet;

@@ -100,6 +100,7 @@ fn extend(span: &mut Span) {
             first_lsn: 1,
             parts,
             owner_tag: 0,
+            is_tiered: false,
         });
     }
     span.objects.push(Object { start, end, last_ms: START_MS, bytes, digest, owner_tag: 0 });

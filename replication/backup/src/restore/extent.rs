@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::{Lsn, LsnRange};
 use cairnlog_format::epoch::EpochEntry;
 
 use super::select::{SelectedLog, select_logs};
+use super::suffix::cold_lsns;
 use super::{RestoreError, RestoreOptions, Target, unavailable_error};
 use crate::logs::LogStore;
+use crate::manifest::{Base, Manifest, Span};
 use crate::store::Store;
 
 /// The records that a restore gives one log.
@@ -18,8 +20,10 @@ pub struct BackupExtent {
     pub log_id: u128,
     /// The lineage that has written the backup.
     pub lineage_id: u128,
-    /// The oldest record.
+    /// The oldest record, which may be cold.
     pub first_lsn: Lsn,
+    /// The records of a tiered log that a recovery leaves in the backup, if there are any.
+    pub cold_lsns: Option<LsnRange>,
     /// The LSN of the next record.
     pub end_lsn: Lsn,
     /// Whether a prune or a gap may be the cause of `first_lsn`, instead of the log's retention.
@@ -42,12 +46,31 @@ pub fn backup_extents(
     store: &dyn Store,
     target: Target,
 ) -> Result<BTreeMap<u32, BackupExtent>, RestoreError> {
+    extents_with(store, RestoreOptions::default().with_target(target))
+}
+
+/// Like [`backup_extents`], for a recovery, which leaves the old records of a tiered log cold.
+///
+/// # Errors
+/// Also if the swap could not keep those records.
+pub fn recovery_extents(
+    store: &dyn Store,
+    target: Target,
+) -> Result<BTreeMap<u32, BackupExtent>, RestoreError> {
+    extents_with(store, RestoreOptions { target, keeps_tiering: true, ..RestoreOptions::default() })
+}
+
+fn extents_with(
+    store: &dyn Store,
+    options: RestoreOptions,
+) -> Result<BTreeMap<u32, BackupExtent>, RestoreError> {
     let mut extents = BTreeMap::new();
-    let selected = select_logs(store, RestoreOptions::default().with_target(target))?;
+    let selected = select_logs(store, options)?;
     for SelectedLog { log, end_lsn, mut outline, refusal, .. } in selected {
         let store = LogStore::new(store, log);
         outline.expand_plan_start(&store, end_lsn)?;
         outline.expand_start(&store, end_lsn)?;
+        let cold_lsns = cold_lsns(&outline, end_lsn);
         let manifest = outline.sparse;
         let plan = match manifest.plan(end_lsn) {
             None if end_lsn > Lsn::FIRST => return Err(unavailable_error(&manifest, end_lsn)),
@@ -60,10 +83,11 @@ pub fn backup_extents(
             .spans
             .iter()
             .flat_map(|span| span.start.iter().map(|start| &start.started).chain(&span.epochs));
-        let extent = BackupExtent {
+        let mut extent = BackupExtent {
             log_id: manifest.log_id,
             lineage_id: manifest.lineage_id,
             first_lsn: start_place.lsn,
+            cold_lsns: None,
             end_lsn,
             // If the restore starts inside a span (a gapless part of the backup), the log itself
             // had dropped the earlier records.
@@ -73,9 +97,28 @@ pub fn backup_extents(
             end: ends.take_while(|end| end.lsn <= end_lsn).last().unwrap_or(start_place),
             lineage_ends: lineage_ends(epochs, end_lsn),
         };
+        if let Some(cold) = cold_lsns {
+            check_shareable(&manifest, log, extent.end)?;
+            extent.first_lsn = cold.start;
+            extent.is_cut = cold.start > Lsn::FIRST;
+            extent.cold_lsns = Some(cold);
+        }
         extents.insert(log, extent);
     }
     Ok(extents)
+}
+
+/// Fails unless a swap can keep the cold records of a log whose last whole object ends at `end`. It
+/// cannot if the log ends in the very object that has the checkpoint of a prune or an erasure.
+fn check_shareable(manifest: &Manifest, log: u32, end: LogPosition) -> Result<(), RestoreError> {
+    let split = manifest.split_at(Base { end, checkpoint_lsn: end.lsn.get() });
+    if split.is_some_and(|split| split.shared.last().is_some_and(Span::has_live_records_of_end)) {
+        return Ok(());
+    }
+    Err(RestoreError::Unavailable(format!(
+        "cannot recover the tiered log {log} to the requested time, because that is too close to \
+         the earliest point of the backup: choose a later time"
+    )))
 }
 
 /// Where the records of each lineage end in a log with these epochs, which are in their order.

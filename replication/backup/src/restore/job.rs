@@ -8,11 +8,12 @@ use cairnlog_engine::{Config, Lsn};
 use cairnlog_format::living::LivingRecords;
 use cairnlog_format::segment::SegmentHeader;
 
+use super::suffix::{cold_lsns, shorten};
 use super::{RestoreError, read_object, unavailable_error};
 use crate::BackupError;
 use crate::logs::LogStore;
 use crate::manifest::{Checkpoint, Manifest};
-use crate::omitted::is_still_listed;
+use crate::omitted::{is_still_listed, load_listing};
 use crate::outline::Outline;
 use crate::plan::Plan;
 use crate::store::Store;
@@ -34,6 +35,8 @@ pub(super) struct Job<'a> {
     pub(super) damaged_checkpoints: Vec<String>,
     /// Whether the log needs a checkpoint, and the backup has no intact one.
     pub(super) lacks_checkpoint: bool,
+    /// Whether the log is tiered, and its older records stay in the backup.
+    pub(super) has_cold_records: bool,
     /// Set if dead records are left out.
     pub(super) thinning: Option<Thinning>,
 }
@@ -75,13 +78,22 @@ impl<'a> Job<'a> {
             config: Config::default(),
             damaged_checkpoints: Vec::new(),
             lacks_checkpoint: false,
+            has_cold_records: false,
             thinning: None,
         };
-        job.pass_over_damaged_checkpoints()?;
+        let passed = job.pass_over_damaged_checkpoints();
+        // SHORTRESTORE-2. An older checkpoint may need the skipped pages.
+        if outline.skipped.is_some() && !job.damaged_checkpoints.is_empty() {
+            let mut whole = load_listing(&job.store, salvages)?.outline;
+            shorten(&mut whole);
+            return Job::new(backup, log, &whole, end_lsn, salvages);
+        }
+        passed?;
         // The checkpoint decides which objects the plan has.
         let mut outline = outline.clone();
         outline.sparse = job.manifest;
         outline.expand_plan(&job.store, end_lsn)?;
+        job.has_cold_records = cold_lsns(&outline, end_lsn).is_some();
         job.manifest = outline.sparse;
         job.adopt_geometry()?;
         Ok(job)

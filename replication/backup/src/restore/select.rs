@@ -8,6 +8,7 @@ use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 use cairnlog_format::batch::BatchHeader;
 
+use super::suffix::load_for;
 use super::{ATTEMPTS_MAX, RestoreError, RestoreOptions, Target, compacted_error, read_object};
 use crate::BackupError;
 use crate::elements::ElementCursor;
@@ -15,7 +16,7 @@ use crate::fetch::{if_usable, read_outline};
 use crate::history::salvage::{intact_batches, read_damaged};
 use crate::logs::logs_in;
 use crate::manifest::{MANIFEST, MANIFEST_COPY, Manifest, Object};
-use crate::omitted::{Listing, Omitted, is_still_listed, load_listing};
+use crate::omitted::{Listing, Omitted, is_still_listed};
 use crate::outline::Outline;
 use crate::pages::read_head;
 use crate::store::{Store, StoreError};
@@ -59,7 +60,7 @@ fn try_select_logs(
                     own LSNs: restore to a time instead";
         return Err(RestoreError::Unavailable(text.to_owned()));
     }
-    let listings = logs.iter().map(|(_, store)| load_listing(store, options.salvages));
+    let listings = logs.iter().map(|(_, store)| load_for(store, options));
     let listings = listings.collect::<Result<Vec<_>, _>>()?;
     let newest_ms =
         listings.iter().map(|listing| listing.outline.sparse.complete_ms).max().unwrap_or(0);
@@ -215,7 +216,7 @@ pub(crate) fn find_doubt(
 
 /// The end of the last complete copy, if an interrupted copy has since added compacted objects
 /// without their checkpoint. Those objects cannot be restored.
-fn restorable_end(manifest: &Manifest) -> Option<Lsn> {
+pub(super) fn restorable_end(manifest: &Manifest) -> Option<Lsn> {
     let span = manifest.spans.last().filter(|span| span.lacks_checkpoint())?;
     manifest.restorable(span).filter(|_| manifest.complete_ms > 0).map(|lsns| lsns.end)
 }

@@ -10,6 +10,7 @@
 
 use std::path::Path;
 
+use cairnlog_datadir::tiering::Tiered;
 use cairnlog_engine::errors::{Fault, ReadError};
 use cairnlog_engine::streams::server::ReplayedTable;
 use cairnlog_engine::streams::{StreamError, StreamReader};
@@ -78,11 +79,14 @@ impl Survey {
         let mut restored = Restored { lost, ..known };
         if let Some(table) = self.table {
             restored.list = table.logs();
+            restored.tiering_lsn = table.tiering_lsn();
             restored.some_expire = table.some_expire();
             restored.may_lack_keys = table.may_have_keys_before(self.first_lsn);
         } else {
             restored.list = default_if_damaged(StreamReader::logs_in(directory))?;
             restored.some_expire = default_if_damaged(StreamReader::some_expire(directory))?;
+            let tiered = default_if_damaged(Tiered::read(directory))?;
+            restored.tiering_lsn = tiered.map(|tiered| tiered.lsn);
             // Keys count as a kind of expiry.
             restored.may_lack_keys = restored.some_expire;
         }

@@ -52,7 +52,8 @@ struct Tables {
 impl Job<'_> {
     /// Makes the job leave out dead records, if the log has any that may go.
     pub(super) fn thin(&mut self, meter: &mut Meter<'_>) -> Result<(), RestoreError> {
-        if self.lacks_checkpoint || self.plan().objects.is_empty() {
+        // The swap has to find the ends of the backup's objects in a log with cold records.
+        if self.lacks_checkpoint || self.has_cold_records || self.plan().objects.is_empty() {
             return Ok(());
         }
         let Some(State { lsn, content }) = self.newest_state(meter)? else { return Ok(()) };
@@ -83,6 +84,7 @@ impl Job<'_> {
             first_lsn: first.start.lsn.get(),
             parts: Vec::new(),
             owner_tag: 0,
+            is_tiered: self.manifest.is_tiered(),
         };
         for span in self.manifest.spans.iter_mut().filter(|span| span.objects.contains(&first)) {
             span.checkpoints = vec![checkpoint.clone()];

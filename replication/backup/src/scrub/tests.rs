@@ -77,7 +77,8 @@ impl Backup {
         let inner = LocalStore::new(folder.path());
         let mut first = manifest(&[]);
         let parts = vec![(3, digest(b"one")), (3, digest(b"two"))];
-        let checkpoint = Checkpoint { lsn: 1, time_ms: 1, first_lsn: 1, parts, owner_tag: 0 };
+        let checkpoint =
+            Checkpoint { lsn: 1, time_ms: 1, first_lsn: 1, parts, owner_tag: 0, is_tiered: false };
         for (name, content) in checkpoint.names().zip(["one", "two"]) {
             inner.put(&name, content.into()).unwrap();
         }

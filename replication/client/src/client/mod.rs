@@ -11,6 +11,7 @@
 //! | `streams`, `stream_reader`, `claims` | calls about streams |
 //! | `history` | finds out whether a restore has removed what a reader has seen |
 //! | `compaction`, `erasure` | remove dead records on all nodes |
+//! | `tiering` | lets a log keep its old records only in its backup |
 //! | `usage` | asks a node what fills its disks |
 //! | `log_parts` | fetches the log as it is on disk, for a backup |
 //! | `status` | reads the few fields of a node's status that the client needs |
@@ -57,6 +58,7 @@ pub mod streams;
 mod suspension;
 #[cfg(test)]
 mod test_cluster;
+mod tiering;
 mod time_search;
 mod usage;
 mod window;

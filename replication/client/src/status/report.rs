@@ -23,6 +23,7 @@ use serde_json::Value;
 use super::kafka_groups::KafkaGroups;
 use super::settings::SettingDifference;
 use super::streams::{CompactionProgress, StreamsStatus};
+use super::tiering::TieringStatus;
 use crate::transport::{CertificateStatus, PeerLink};
 pub use cairnlog_protocol::view::RoleKind as Role;
 
@@ -293,7 +294,7 @@ pub struct Status {
     /// open, and on a witness.
     #[serde(serialize_with = "serialize_id", deserialize_with = "deserialize_id")]
     pub log_id: Option<u128>,
-    /// The LSN of the oldest record kept.
+    /// The LSN of the oldest record kept. In a tiered log, it may be only in the backup.
     pub first_lsn: u64,
     /// Records below this LSN are on the disk of this node.
     pub durable_lsn: u64,
@@ -413,6 +414,9 @@ pub struct Status {
     pub archive: Option<Archive>,
     /// The backup, if the server has one.
     pub backup: Option<BackupStatus>,
+    /// Set if the log is tiered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tiering: Option<TieringStatus>,
     /// The streams of the log, if it has any.
     pub streams: Option<StreamsStatus>,
     /// The compaction of the log on this node, if the log has streams.
@@ -487,6 +491,12 @@ impl Status {
     #[must_use]
     pub fn is_witness(&self) -> bool {
         self.role == Role::Witness
+    }
+
+    /// The LSN of the oldest record on this node's disk.
+    #[must_use]
+    pub fn local_lsn(&self) -> u64 {
+        self.tiering.as_ref().map_or(self.first_lsn, |tiering| tiering.local_lsn)
     }
 
     /// The addresses of the node's listeners for Kafka's clients.

@@ -114,6 +114,13 @@ pub enum JsonRequest {
         skips_backup: bool,
     },
 
+    /// To the leader: checks whether the log can be tiered, and with `confirm` tiers it. The
+    /// response is a `TierOutcome`.
+    TierLog { confirm: bool },
+    /// To this node, which first tries to read the backup's manifest up to `backup_lsn`. The
+    /// response is a `NodeTiering`.
+    NodeTiering { node_id: u64, backup_lsn: Lsn },
+
     /// To the handler that the node's program has registered, which defines `body` and the
     /// response. With `needs_leader`, a follower redirects the client.
     Administer { body: String, needs_leader: bool },

@@ -23,6 +23,7 @@ pub mod prefix;
 pub mod request;
 pub mod request_codec;
 pub mod streams;
+pub mod tiering;
 pub mod timed;
 pub mod usage;
 pub mod version;

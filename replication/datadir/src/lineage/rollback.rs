@@ -16,16 +16,18 @@ use std::io;
 use std::path::Path;
 
 use cairnlog_engine::answers::Truncated;
-use cairnlog_engine::errors::{ChangeError, OpenError};
+use cairnlog_engine::errors::{ChangeError, OpenError, ReadError};
 use cairnlog_engine::offline::{ForkError, ForkReader};
 use cairnlog_engine::replica::{NewLineage, Replica};
+use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, LsnRange};
 use cairnlog_format::fork::{ForkHeader, file_name};
 use cairnlog_protocol::node_id::NodeId;
 
-use super::{LineageError, RollbackTarget, StoppedLog, next_lineage, start_lineage};
+use super::{LineageError, RollbackTarget, StoppedLog, TargetError, next_lineage, start_lineage};
 use crate::producers::{encode, table_at};
+use crate::tiering::Tiered;
 use crate::{cluster_state, lineage_file};
 
 /// Result of a rollback.
@@ -74,6 +76,9 @@ impl StoppedLog {
             Err(OpenError::Replica(_)) => {
                 let replica = self.open_replica(config)?;
                 let lsn = find_lsn(replica.log())?;
+                if replica.log().has_streams() {
+                    check_keeps_tiering(self, lsn)?;
+                }
                 return roll_back_replica(self, replica, lsn);
             }
             opened => opened?,
@@ -92,13 +97,33 @@ pub fn check_roll_back(directory: &Path, reader: &LogReader, lsn: Lsn) -> Result
     if !reader.is_replica() {
         return Ok(reader.check_truncation(lsn)?);
     }
-    let stored = StoppedLog::at(directory)?.members()?;
+    let log = StoppedLog::at(directory)?;
+    if reader.has_streams() {
+        check_keeps_tiering(&log, lsn)?;
+    }
+    let stored = log.members()?;
     let node = stored.and_then(|stored| stored.members.node_of(stored.incarnation));
     node.ok_or(LineageError::Nameless)?;
     match reader.check_truncation(lsn) {
         // `truncate` derives the missing checkpoint.
         Err(ChangeError::BeforeCheckpoints { .. }) if !reader.has_streams() => Ok(()),
         result => Ok(result?),
+    }
+}
+
+/// Fails if a rollback to `lsn` would remove the operation `tier` from a log with cold records.
+fn check_keeps_tiering(log: &StoppedLog, lsn: Lsn) -> Result<(), LineageError> {
+    let tiered = match log.stream_reader() {
+        Ok(reader) => Tiered::of(&reader),
+        Err(StreamError::Read(error @ ReadError::Io(_))) => return Err(error.into()),
+        // A rollback is a way out of a damaged table of streams.
+        Err(_) => None,
+    };
+    match tiered {
+        Some(tiered) if lsn <= tiered.lsn && !tiered.cold_lsns.is_empty() => {
+            Err(TargetError::BeforeTiering { lsn, tiering_lsn: tiered.lsn }.into())
+        }
+        _ => Ok(()),
     }
 }
 

@@ -54,6 +54,17 @@ pub enum TargetError {
         /// The oldest record.
         first_lsn: Lsn,
     },
+    /// The log would no longer be tiered, so the records that only its backup has would be gone.
+    #[error(
+        "cannot roll back to LSN {lsn}: the log was tiered at LSN {tiering_lsn}, and has since \
+         left old records to its backup"
+    )]
+    BeforeTiering {
+        /// The target.
+        lsn: Lsn,
+        /// The operation `tier`.
+        tiering_lsn: Lsn,
+    },
 }
 
 fn list(lsns: &[Lsn]) -> String {

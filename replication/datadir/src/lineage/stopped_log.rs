@@ -12,6 +12,7 @@ use cairnlog_engine::disk::{Access, BackendChoice, Disk, EntryKind, OsDisk};
 use cairnlog_engine::errors::{Fault, IoFailure, OpenError};
 use cairnlog_engine::offline::{Inspected, inspect_on};
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::{StreamError, StreamReader};
 use cairnlog_engine::{Config, Log, LogReader};
 use cairnlog_format::packed::{HEADER_BYTES, PackedHeader};
 use cairnlog_protocol::members::{Members, is_same_directory};
@@ -112,6 +113,10 @@ impl StoppedLog {
 
     pub(super) fn reader(&self) -> Result<LogReader, OpenError> {
         LogReader::open_on(Arc::clone(&self.disk))
+    }
+
+    pub(super) fn stream_reader(&self) -> Result<StreamReader, StreamError> {
+        StreamReader::open_on(Arc::clone(&self.disk))
     }
 
     pub(super) fn open(&self, config: Config) -> Result<Log, OpenError> {

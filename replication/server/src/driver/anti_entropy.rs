@@ -193,7 +193,8 @@ impl RepairWorker {
         let CheckpointRequest { number, wanted, offset } = request;
         let sender = &mut self.sent_checkpoints;
         let (lsn, total) = if offset == 0 {
-            sender.start(peer, number, Purpose::Repair, storage.replica().checkpoint_for(wanted))?
+            let checkpoint = storage.replica().offered_checkpoint(wanted);
+            sender.start(peer, number, Purpose::Repair, checkpoint)?
         } else {
             sender.resume(peer, number, Purpose::Repair, wanted.lsn_min)?
         };

@@ -81,7 +81,7 @@ pub(crate) enum Event {
     /// Result of `Lookup::HorizonCheckpoint`: the LSN and the size of the checkpoint that a peer
     /// needs before it can receive compacted batches.
     HorizonCheckpointFound { peer: NodeId, flow: u64, lsn: Lsn, bytes: u64 },
-    /// Result of `Lookup::Checkpoint`.
+    /// Result of `Lookup::Checkpoint`, or of `Lookup::Position` if a short snapshot is quicker.
     CheckpointFound {
         /// The replica that needs the checkpoint.
         peer: NodeId,

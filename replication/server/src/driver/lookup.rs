@@ -72,6 +72,9 @@ pub(crate) fn run_lookup(
             }
         }
         Lookup::Position { peer, number, at } => {
+            if let Some(offer) = snapshots.find_short(storage, peer, number, at) {
+                return Some(Event::CheckpointFound { peer, number, offer: Some(offer) });
+            }
             find_start(storage.replica(), peer, number, at).ok().or_else(|| failure_of(lookup))
         }
         Lookup::PositionForSender { peer, number, at } => {

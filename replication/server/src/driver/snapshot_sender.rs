@@ -9,6 +9,8 @@
 //! sent before. So the chunks that follow its request for offset 0 all come from one file, even if
 //! two checkpoints have the same LSN and size. Test: `a_reopened_checkpoint_is_not_resumed`.
 //!
+//! A *short snapshot* of a tiered log omits the archived segments, although the sender has them.
+//!
 //! Limits: one checkpoint for each peer, until the peer has requested nothing for
 //! [`RESUME_WITHIN_MS`].
 
@@ -18,11 +20,16 @@ use std::io::Read;
 use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::CheckpointReader;
+use cairnlog_engine::replica::{LogStart, WantedCheckpoint};
 use cairnlog_protocol::node_id::NodeId;
 use cairnlog_protocol::partial_checkpoint::RESUME_WITHIN_MS;
+use cairnlog_protocol::segment_offset::SegmentOffset;
 use cairnlog_protocol::snapshot_install::Offer;
 
 use super::storage::Storage;
+
+/// A peer that lacks more archived segments than this gets a short snapshot instead.
+const ARCHIVED_SEGMENTS_SENT_MAX: u64 = 16;
 
 /// The checkpoints that are being sent, one for each peer.
 #[derive(Debug, Default)]
@@ -55,9 +62,9 @@ struct OpenCheckpoint {
 }
 
 impl SnapshotSender {
-    /// Finds the checkpoint for a snapshot, and returns it with the start of the log. That is the
-    /// one of an interrupted transfer if the log still has the records after it, and otherwise the
-    /// newest. `None` if there is no checkpoint to install.
+    /// Finds the checkpoint for a snapshot, and returns it with the start of the snapshot. That is
+    /// the one of an interrupted transfer if the log still has the records after it, and otherwise
+    /// the newest. `None` if there is no checkpoint to install.
     ///
     /// # Errors
     /// The checkpoints cannot be read.
@@ -67,7 +74,8 @@ impl SnapshotSender {
         peer: NodeId,
         flow: u64,
     ) -> Result<Option<Offer>, StorageError> {
-        if let Some(beginning) = storage.replica().beginning() {
+        let open_lsn = self.open.get(&peer).map(|open| open.reader.lsn());
+        if let Some(beginning) = open_lsn.and_then(|lsn| storage.replica().snapshot_start(lsn)) {
             let lsn_min = beginning.at.lsn.max(storage.replica().horizon_lsn());
             if let Some((state_lsn, state_bytes)) =
                 self.resume(peer, flow, Purpose::Snapshot, lsn_min)
@@ -81,6 +89,28 @@ impl SnapshotSender {
         Ok(Some(offer))
     }
 
+    /// Like [`SnapshotSender::find`], for a peer whose log diverges at `at`, and that this log may
+    /// be able to serve from there. `None` unless a short snapshot saves that peer enough.
+    pub(crate) fn find_short(
+        &mut self,
+        storage: &Storage,
+        peer: NodeId,
+        flow: u64,
+        at: SegmentOffset,
+    ) -> Option<Offer> {
+        // No checkpoint allows a later start, so most lookups end here without a read.
+        let latest_start = storage.replica().archived_start(Lsn::MAX)?;
+        if !is_worth_a_snapshot(at, &latest_start) {
+            return None;
+        }
+        let offer = self.find(storage, peer, flow).unwrap_or(None)?;
+        if !is_worth_a_snapshot(at, &offer.beginning) {
+            self.open.remove(&peer);
+            return None;
+        }
+        Some(offer)
+    }
+
     /// Finds the checkpoint that a peer needs for the compacted batches of this log, and returns
     /// its LSN and its size. `None` if there is none that can be sent.
     pub(crate) fn find_horizon(
@@ -90,8 +120,11 @@ impl SnapshotSender {
         flow: u64,
     ) -> Option<(Lsn, u64)> {
         let replica = storage.replica();
-        self.resume(peer, flow, Purpose::Horizon, replica.horizon_lsn())
-            .or_else(|| self.start(peer, flow, Purpose::Horizon, replica.horizon_checkpoint()))
+        let lsn_min = replica.horizon_lsn().max(replica.offered_lsn_min());
+        let any =
+            WantedCheckpoint { lsn_min: Lsn::NONE, lsn_max: Lsn::MAX, must_be_horizon: false };
+        self.resume(peer, flow, Purpose::Horizon, lsn_min)
+            .or_else(|| self.start(peer, flow, Purpose::Horizon, replica.offered_checkpoint(any)))
     }
 
     /// Whether no checkpoint is open.
@@ -166,6 +199,12 @@ impl SnapshotSender {
             now_ms.saturating_sub(*open.idle_since_ms.get_or_insert(now_ms)) < RESUME_WITHIN_MS
         });
     }
+}
+
+/// Whether a log that diverges at `at` is empty, or ends far before `start`.
+fn is_worth_a_snapshot(at: SegmentOffset, start: &LogStart) -> bool {
+    let lacking_segments = start.at.segment.saturating_sub(at.segment);
+    at == SegmentOffset::START || lacking_segments > ARCHIVED_SEGMENTS_SENT_MAX
 }
 
 impl OpenCheckpoint {

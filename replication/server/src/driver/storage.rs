@@ -348,17 +348,17 @@ impl Storage {
         Ok(Done::StateSaved)
     }
 
-    /// The snapshot for a peer that needs trimmed records: the start of this log, and its newest
-    /// checkpoint. `None` if either is missing, or if the checkpoint is older than the start or
-    /// than the one that compaction has used.
+    /// The snapshot for a peer that needs trimmed records: the newest checkpoint, and the start
+    /// that goes with it. `None` if either is missing, or if the checkpoint is older than the start
+    /// or than the one that compaction has used.
     ///
     /// # Errors
     /// The checkpoints cannot be read.
     pub(crate) fn beginning(&self) -> Result<Option<(Offer, CheckpointReader)>, StorageError> {
-        let Some(beginning) = self.replica.beginning() else { return Ok(None) };
         let Some(reader) = self.replica.log().newest_checkpoint()? else { return Ok(None) };
         let state_lsn = reader.lsn();
         let state_bytes = reader.content_bytes();
+        let Some(beginning) = self.replica.snapshot_start(state_lsn) else { return Ok(None) };
         if state_lsn < beginning.at.lsn.max(self.replica.horizon_lsn()) {
             return Ok(None);
         }

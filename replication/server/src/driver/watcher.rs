@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cairnlog_client::status::report::FollowerStatus;
 use cairnlog_datadir::wall_clock::utc;
-use cairnlog_engine::answers::{Dropped, Epoch};
+use cairnlog_engine::answers::{DropReason, Dropped, Epoch};
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_protocol::action::{Notice, Reason};
 use cairnlog_protocol::anti_entropy::Mismatch;
@@ -256,9 +256,13 @@ impl Watcher {
         });
     }
 
-    /// Reports old records that retention has deleted.
+    /// Reports old records that retention has deleted, or that have become cold.
     pub(super) fn handle_dropped(&mut self, dropped: &Dropped) {
-        let event = Event::new(EventKind::RecordsDropped)
+        let kind = match dropped.reason {
+            DropReason::Archived => EventKind::RecordsTiered,
+            _ => EventKind::RecordsDropped,
+        };
+        let event = Event::new(kind)
             .number("first_lsn", dropped.lsns.start.get())
             .number("end_lsn", dropped.lsns.end.get())
             .text("first_time", utc(dropped.first_time_ms))

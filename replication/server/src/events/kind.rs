@@ -219,6 +219,9 @@ kinds! {
     /// `first_time`, `last_time`: when the first and the last of them were appended, in UTC;
     /// `reason`: the setting that caused it.
     RecordsDropped: Info, "records_dropped", "old records were deleted";
+    /// This node has dropped old records of a tiered log, and reads them from the backup now. The
+    /// fields are those of `RecordsDropped`.
+    RecordsTiered: Info, "records_tiered", "old records were moved to the backup";
     /// This leader removes no stream or record by age, because the log was restored, rolled back,
     /// or continued in a new cluster.
     ExpiryPaused: Warn, "expiry_paused",

@@ -11,25 +11,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
+use std::time::{Duration, Instant};
 
 use cairnlog_client::client::error::ClientError;
 use cairnlog_client::client::logs::log_numbers_for_prefix;
 use cairnlog_engine::Lsn;
+use cairnlog_engine::cold::{ColdAccess, with_cold_access};
 use cairnlog_engine::streams::server::{
     ConsumerFilter, MergeStep, MergeVisitor, ReplicaStreams, StreamBundle, StreamUse, TOPIC_NOTE,
     is_server_stream, read_merged_batches,
 };
 use cairnlog_engine::streams::{StreamError, StreamInfo, StreamRecord};
+use tokio::time::timeout;
 
 use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
 use super::read::{RemoteRead, read_remotely};
 use super::route::{Need, local_log, with_time_limit};
 use super::{NodeStreams, RecordView};
+use crate::node::Downloads;
 use crate::node::read::replays::ReplayPermit;
 
 /// The number of streams that one step of a list of topics describes.
 const TOPICS_PER_STEP: usize = 256;
+/// A read that may end early waits this long for records that only the backup has. Their download
+/// goes on.
+const COLD_WAIT: Duration = Duration::from_millis(100);
 
 /// Receives the records of [`read_many`]. It may run in another thread.
 pub trait MergedVisitor: Send + 'static {
@@ -55,6 +62,12 @@ pub trait MergedVisitor: Send + 'static {
     fn may_end_early(&self) -> bool {
         false
     }
+
+    /// Whether a read that [may end early](Self::may_end_early) still has nothing to return. It
+    /// then waits briefly for records that only the backup has. Otherwise it leaves them out.
+    fn is_empty(&self) -> bool {
+        true
+    }
 }
 
 /// What to read of one stream.
@@ -66,6 +79,14 @@ struct Wanted {
     sequences: Range<u64>,
 }
 
+/// The streams of one read that have not reached their ends.
+struct Unfinished {
+    /// By their index in the request.
+    failed: Vec<(usize, StreamError)>,
+    /// What is left of those whose next record is being downloaded.
+    cold: Vec<Wanted>,
+}
+
 /// The progress of [`read_many`].
 struct Merge<V> {
     visitor: V,
@@ -73,15 +94,16 @@ struct Merge<V> {
 }
 
 impl<V: MergedVisitor> Merge<V> {
-    /// Reads from the replica of this node, and returns the streams that have failed. `None` if
+    /// Reads from the replica of this node, and returns the unfinished streams. `None` if
     /// nothing was read, because the read is a replay and has no `replay_permit`.
     fn read(
         &mut self,
         streams: &ReplicaStreams,
         wanted: &[Wanted],
         replay_permit: Option<&ReplayPermit>,
-    ) -> Option<Vec<(usize, StreamError)>> {
+    ) -> Option<Unfinished> {
         let mut failed = Vec::new();
+        let mut cold = Vec::new();
         let mut readers = Vec::with_capacity(wanted.len());
         let mut opened = Vec::with_capacity(wanted.len());
         for stream in wanted {
@@ -102,14 +124,26 @@ impl<V: MergedVisitor> Merge<V> {
         let replay_permit = replay_permit.filter(|_| self.visitor.may_end_early());
         let mut local = LocalRead { merge: self, opened: &opened, replay_permit };
         for (reader, error) in read_merged_batches(&mut readers, &mut local) {
-            failed.push((opened[reader].index, error));
+            let Wanted { index, name, id, sequences } = opened[reader];
+            if error.is_cold_miss() {
+                let sequences = readers[reader].next_sequence()..sequences.end;
+                cold.push(Wanted { index: *index, name: name.clone(), id: *id, sequences });
+            } else {
+                failed.push((*index, error));
+            }
         }
         for (reader, stream) in readers.iter().zip(opened) {
             if reader.next_sequence() >= stream.sequences.end {
                 self.visitor.reach_end(stream.index);
             }
         }
-        Some(failed)
+        Some(Unfinished { failed, cold })
+    }
+
+    /// Whether to wait for cold records, if the read has taken this long.
+    fn waits_after(&self, elapsed: Duration) -> bool {
+        let is_worth_it = self.visitor.is_empty() && elapsed < COLD_WAIT;
+        !self.has_ended && (is_worth_it || !self.visitor.may_end_early())
     }
 
     /// Passes a record to the visitor, and ends the read of its stream at the sequence number
@@ -370,22 +404,38 @@ impl LogHandle {
         }
 
         let mut is_replay = false;
-        let failed = loop {
+        let mut downloads = Downloads::default();
+        let mut first_miss = None;
+        let mut failed = Vec::new();
+        loop {
             let replay_permit = replica.replay_permits.take_if(is_replay).await;
             let read_permit = self.read_permit().await;
             let read = replica.with_streams(move |streams: &ReplicaStreams| {
                 let _read_permit = read_permit;
                 streams.follow()?;
-                let failed = merge.read(streams, &wanted, replay_permit.as_ref());
-                Ok((merge, wanted, failed))
+                let read = || merge.read(streams, &wanted, replay_permit.as_ref());
+                let unfinished = with_cold_access(ColdAccess::Load, read);
+                Ok((merge, wanted, unfinished))
             });
-            let failed;
-            (merge, wanted, failed) = read.await?;
-            match failed {
-                Some(failed) => break failed,
-                None => is_replay = true,
+            let unfinished;
+            (merge, wanted, unfinished) = read.await?;
+            let Some(unfinished) = unfinished else {
+                is_replay = true;
+                continue;
+            };
+            failed.extend(unfinished.failed);
+            wanted = unfinished.cold;
+            if wanted.is_empty() {
+                break;
             }
-        };
+            let elapsed = first_miss.get_or_insert_with(Instant::now).elapsed();
+            if !merge.waits_after(elapsed) {
+                break;
+            }
+            // The other streams of the visitor may get new records meanwhile.
+            let pause = COLD_WAIT.checked_sub(elapsed).unwrap_or(COLD_WAIT);
+            let _ = timeout(pause, downloads.wait(&replica.cold)).await;
+        }
         for (index, error) in failed {
             let error = if error.is_refusal() {
                 ClientError::Stream(error)

@@ -147,6 +147,13 @@ impl NodeStreams {
         self.log(log).map_or(0, |log| log.lineage_digest())
     }
 
+    /// Whether a log is tiered, as far as this node's replica knows.
+    #[must_use]
+    pub fn is_tiered(&self, log: u32) -> bool {
+        let Ok(node) = self.log(log).and_then(|log| log.node()) else { return false };
+        node.log().is_some_and(|replica| replica.engine().tiering().is_some())
+    }
+
     /// The epoch in which this node leads log 1, as far as it knows. `None` if it does not lead.
     #[must_use]
     pub fn led_epoch(&self) -> Option<Epoch> {

@@ -29,9 +29,9 @@ use cairnlog_engine::{Lsn, RecordRef};
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
 use super::route::{Need, Route, local_log, missing_as_deleted, needed_lsn, route};
-use crate::node::Log;
 use crate::node::error::RequestError;
 use crate::node::read::cursor::{ReadAttempt, ReadEnd, RecordCursor, Visit, check_id};
+use crate::node::{ColdReads, Log};
 
 /// A record of a stream, as a read passes it to its visitor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -236,6 +236,29 @@ impl NodeStreams {
         info: &StreamInfo,
         sequence: u64,
     ) -> Result<Option<Lsn>, ClientError> {
+        self.look_up_lsn_before(info, sequence, |_| false).await
+    }
+
+    /// Like [`lsn_before`](Self::lsn_before), but also `None` if the record is cold and the backup
+    /// does not deliver it. For the check of a position, whose reader does not need that record.
+    ///
+    /// # Errors
+    /// As for [`read_records`](Self::read_records).
+    pub async fn available_lsn_before(
+        &self,
+        info: &StreamInfo,
+        sequence: u64,
+    ) -> Result<Option<Lsn>, ClientError> {
+        let is_outage = |error: &StreamError| error.is_cold() && !error.is_cold_miss();
+        self.look_up_lsn_before(info, sequence, is_outage).await
+    }
+
+    async fn look_up_lsn_before(
+        &self,
+        info: &StreamInfo,
+        sequence: u64,
+        means_unknown: fn(&StreamError) -> bool,
+    ) -> Result<Option<Lsn>, ClientError> {
         if sequence == info.sequences.end {
             return Ok(Some(info.last_lsn));
         }
@@ -252,7 +275,10 @@ impl NodeStreams {
             {
                 return Ok(Some(record.lsn));
             }
-            streams.lsn_before(name, sequence)
+            match streams.lsn_before(name, sequence) {
+                Err(error) if means_unknown(&error) => Ok(None),
+                found => found,
+            }
         });
         lookup.await
     }
@@ -480,11 +506,11 @@ async fn with_committed_refusal<T>(
 pub(super) async fn look_up<T: Send + 'static>(
     replica: &Arc<Log>,
     info: &StreamInfo,
-    find: impl FnOnce(&ReplicaStreams, &str) -> Result<T, StreamError> + Send + 'static,
+    find: impl FnOnce(&ReplicaStreams, &str) -> Result<T, StreamError> + Clone + Send + 'static,
 ) -> Result<T, ClientError> {
     let name = info.name.clone();
     let id = info.id;
-    let lookup = replica.with_streams(move |streams| {
+    let lookup = ColdReads::search(replica, move |streams| {
         streams.follow()?;
         let result = find(streams, &name);
         check_id(streams, &name, id)?;

@@ -18,6 +18,7 @@ use super::{LocalNode, failure};
 use crate::coordination::quorum::QuorumStore;
 use crate::driver::shared_throttle::SharedThrottle;
 use crate::events::queue::EventSink;
+use crate::node::cold::SharedCold;
 use crate::node::states::States;
 
 /// The error message of a node that is not the leader, and cannot say which node is.
@@ -63,6 +64,7 @@ pub(crate) struct NodeContext {
     cleaning_permits: Arc<Semaphore>,
     catch_up_throttle: Arc<SharedThrottle>,
     kafka_producer_count: Arc<AtomicUsize>,
+    cold: Arc<SharedCold>,
 }
 
 impl NodeContext {
@@ -88,6 +90,7 @@ impl NodeContext {
             siblings,
             cleaning_permits: Arc::new(Semaphore::new(1)),
             kafka_producer_count: Arc::default(),
+            cold: Arc::new(SharedCold::new()),
         }
     }
 
@@ -131,6 +134,12 @@ impl NodeContext {
     pub(super) fn kafka_producer_count(&self) -> Arc<AtomicUsize> {
         let Some(first) = self.sibling(1) else { return Arc::clone(&self.kafka_producer_count) };
         Arc::clone(&first.context.kafka_producer_count)
+    }
+
+    /// The cache for cold records. All logs of the process use that of log 1.
+    pub(super) fn cold(&self) -> Arc<SharedCold> {
+        let Some(first) = self.sibling(1) else { return Arc::clone(&self.cold) };
+        Arc::clone(&first.context.cold)
     }
 
     /// This node's voter for the register (the epoch store). `None` before it has started, and

@@ -35,12 +35,12 @@ use super::append::Appends;
 use super::context::NO_LEADER;
 use super::operator::backup::ServerBackup;
 use super::operator::enable_compaction::CompactionSwitch;
-use super::operator::{Membership, Promotion, Readiness, UsageMeter};
+use super::operator::{Membership, Promotion, Readiness, TieringMeter, UsageMeter};
 use super::read::following::Following;
 use super::read::history::HistoryCache;
 use super::read::replays::ReplayPermits;
 use super::work::WorkQueues;
-use super::{AgeLimit, NodeContext, failure};
+use super::{AgeLimit, ColdReads, NodeContext, failure};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::event::Event;
 use crate::driver::handle::Handle;
@@ -57,10 +57,12 @@ pub(crate) struct Log {
     pub(crate) membership: Membership,
     pub(crate) promotion: Promotion,
     pub(super) compaction_switch: CompactionSwitch,
+    pub(super) tiering_meter: TieringMeter,
     pub(crate) usage_meter: UsageMeter,
     pub(crate) following: Following,
     pub(crate) history_cache: HistoryCache,
     pub(crate) replay_permits: ReplayPermits,
+    pub(crate) cold: ColdReads,
     pub(super) age_limit: AgeLimit,
 
     pub(crate) context: Arc<NodeContext>,
@@ -92,10 +94,12 @@ impl Log {
             membership: Membership::new(Arc::clone(context), handle.clone()),
             promotion: Promotion::new(Arc::clone(context), handle.clone()),
             compaction_switch: CompactionSwitch::new(Arc::clone(context), Arc::clone(&storage)),
+            tiering_meter: TieringMeter::default(),
             usage_meter: UsageMeter::default(),
             following: Following::new(Arc::clone(&storage), handle.clone()),
             history_cache: HistoryCache::new(Arc::clone(&storage)),
             replay_permits: ReplayPermits::new(),
+            cold: ColdReads::new(context.cold()),
             age_limit,
             context: Arc::clone(context),
             storage,

@@ -19,6 +19,7 @@
 
 mod age_limit;
 pub(crate) mod append;
+mod cold;
 pub(crate) mod config;
 mod context;
 mod disk_id;
@@ -39,6 +40,7 @@ mod tables;
 pub(crate) mod work;
 
 pub(crate) use age_limit::AgeLimit;
+pub(crate) use cold::{ColdReads, Downloads};
 pub(crate) use context::{CommittedLogs, NodeContext};
 pub use disk_id::disk_id;
 pub(crate) use error::failure;
@@ -46,4 +48,4 @@ pub use error::{ServerError, rejoin_advice};
 pub(crate) use local_node::{Host, LocalNode, UNKNOWN_BYTES};
 pub(crate) use log::Log;
 pub(crate) use operator::backup::LastCopies;
-pub(crate) use operator::{Compaction, Erasure, KeyErasure};
+pub(crate) use operator::{Compaction, Erasure, KeyErasure, TierRequest};

@@ -41,6 +41,11 @@ pub(super) fn can_skip_backup(peers: &Peers, node: NodeId) -> bool {
     peers.versions().get(&node).is_some_and(|version| *version > VERSION_MIN)
 }
 
+/// Whether a peer runs 0.1.5, which knows no tiering.
+pub(super) fn runs_previous_release(peers: &Peers, node: NodeId) -> bool {
+    peers.versions().get(&node) == Some(&VERSION_MIN)
+}
+
 /// An older form of `TakeClaim`, `RenewClaim` or `ListPage`. After any final error of one of those,
 /// a client of 0.1.5 retries with the older form, and reports the error of that retry. So the node
 /// serves the older form too, in order to return the real error again.

@@ -12,9 +12,9 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::ConsumerInfo;
 use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamUse};
 
-use super::Log;
 use super::error::RequestError;
 use super::read::cursor::check_id;
+use super::{ColdReads, Log};
 
 pub(crate) fn json(value: &impl serde::Serialize) -> String {
     serde_json::to_string(value).expect("strings and numbers always serialize")
@@ -48,7 +48,7 @@ impl Log {
     ) -> Result<u64, RequestError> {
         // This fails if the stream does not exist, and waits until its records are committed.
         self.describe_stream(&stream, StreamUse::Look, ConsumerFilter::None).await?;
-        let search = self.with_streams(move |streams| {
+        let search = ColdReads::search(self, move |streams| {
             let sequence = streams.sequence_at_timestamp(&stream, timestamp);
             check_id(streams, &stream, id)?;
             sequence

@@ -23,7 +23,7 @@ use cairnlog_engine::streams::{CompactionStatus, LogList, StreamAppend, StreamEr
 
 use super::error::RequestError;
 use super::other_nodes::RemoteError;
-use super::{CommittedLogs, Log, failure};
+use super::{ColdReads, CommittedLogs, Log, failure};
 use crate::admission::{Append, Content, Rejection};
 
 /// An upper bound for the memory that the append of an operation needs, even of a list of logs.
@@ -143,7 +143,7 @@ impl Log {
             let copy = StreamAppend::described(&append.description());
             copies.push(copy.map_err(|text| failure(Outcome::Final, Reason::Invalid, text))?);
         }
-        let copies = self.with_streams(move |streams| {
+        let copies = ColdReads::search(self, move |streams| {
             streams.prepare(&mut copies)?;
             Ok(copies)
         });
@@ -160,7 +160,7 @@ impl Log {
         self: &Arc<Self>,
         prerequisite: Prerequisite,
     ) -> Result<(), Failure> {
-        Ok(self.with_streams(move |streams| streams.fulfill(prerequisite)).await?)
+        Ok(ColdReads::search(self, move |streams| streams.fulfill(prerequisite)).await?)
     }
 
     /// Separates the refusals of streams from the failures of this node.

@@ -303,6 +303,10 @@ fn parse_part(
         let text = "an append cannot change the list of logs: use `log add` or `log set`";
         return Err(failure(Outcome::Final, Reason::Invalid, text));
     }
+    if append.changes_tiering() {
+        let text = "an append cannot begin or end tiering: use `log tier`";
+        return Err(failure(Outcome::Final, Reason::Invalid, text));
+    }
     Ok(append)
 }
 

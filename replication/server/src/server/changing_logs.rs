@@ -214,7 +214,15 @@ impl Process {
 
         entry.retain_seconds = changed_limit(entry.retain_seconds, request.retain_seconds);
         entry.retain_bytes = changed_limit(entry.retain_bytes, request.retain_bytes);
-        let effects = dry_run::effects_of_limits(entry, &self.node_of(request.log)).await;
+        let node = self.node_of(request.log);
+        let is_tiered = node.log().is_some_and(|log| log.engine().tiering().is_some());
+        if is_tiered && (entry.retain_seconds.is_some() || entry.retain_bytes.is_some()) {
+            return Err(refused(format!(
+                "log {} is tiered, so it can have no limit: give its topics a retention instead",
+                request.log
+            )));
+        }
+        let effects = dry_run::effects_of_limits(entry, &node).await;
         if request.confirm {
             let change = Change::of_log(Action::SetRetention, request.log).with_limits(&[
                 ("retain_seconds", entry.retain_seconds),

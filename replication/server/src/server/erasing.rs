@@ -1,17 +1,18 @@
-//! Serves an operator's requests to compact or erase, and logs who made them.
+//! Serves an operator's requests to compact, erase or tier, and logs who made them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_client::wire::compaction::CompactionStart;
 use cairnlog_client::wire::request::Failure;
+use cairnlog_client::wire::tiering::TierOutcome;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::KeySearch;
 
 use super::Process;
 use super::memory::Client;
 use crate::node::error::RequestError;
-use crate::node::{Compaction, Erasure, KeyErasure, Log};
+use crate::node::{Compaction, Erasure, KeyErasure, Log, TierRequest};
 use crate::traffic::changes::{Action, Change, PendingChanges};
 
 impl Process {
@@ -55,6 +56,23 @@ impl Process {
     ) -> Result<KeySearch, RequestError> {
         let change = Change::of_stream(Action::EraseKey, search.stream());
         KeyErasure::new(log, key).step(search, || self.begin_change(client, change)).await
+    }
+
+    /// Checks whether the log can be tiered, and with `confirm` tiers it.
+    pub(super) async fn tier(
+        &self,
+        log: &Arc<Log>,
+        client: &Client,
+        confirm: bool,
+    ) -> Result<TierOutcome, Failure> {
+        let request = TierRequest::new(log);
+        let change = Change::of_log(Action::Tier, log.number());
+        // Boxed, because the futures would otherwise add their size to the task of every lane.
+        if confirm {
+            Box::pin(request.carry_out(&self.node, || self.begin_change(client, change))).await
+        } else {
+            Box::pin(request.plan(&self.node)).await
+        }
     }
 
     /// Prepares the event that names `client` as the author of a change. Call it before the change,

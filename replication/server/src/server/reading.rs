@@ -31,6 +31,7 @@ use cairnlog_engine::{Lsn, RecordRef};
 
 use super::memory::{Client, Holds, PART_BYTES, ResponseBudget};
 use super::session::{send_response, until_disconnect};
+use crate::node::ColdReads;
 use crate::node::error::RequestError;
 use crate::node::read::cursor::{ReadEnd, ReadStep, RecordCursor, Visit};
 use crate::node::read::visibility::{StallDetector, out_of_range};
@@ -119,7 +120,11 @@ pub(super) async fn read(
             continue;
         }
 
-        let range = engine.first_lsn()..visible_lsn.max(engine.first_lsn());
+        if next.is_none_or(|next| next < engine.first_lsn()) {
+            ColdReads::learn_oldest_lsn(log).await?;
+        }
+        let first_lsn = engine.oldest_lsn();
+        let range = first_lsn..visible_lsn.max(first_lsn);
         // Without a start LSN, begin at the oldest record that is still stored.
         let start = next.unwrap_or(oldest_lsn.clamp(range.start, range.end));
         if start > range.end && !follows && !has_committed {
@@ -299,7 +304,7 @@ async fn check_last_record(log: &Arc<Log>, wanted: &StreamRead) -> Result<(), Re
 async fn history_changed(log: &Arc<Log>, stream: &str) -> RequestError {
     match log.describe_stream(stream, StreamUse::Look, ConsumerFilter::None).await {
         Ok(info) => {
-            let reason = Reason::OutOfRange(log.engine().first_lsn()..log.committed_lsn());
+            let reason = Reason::OutOfRange(log.engine().oldest_lsn()..log.committed_lsn());
             let text = stream_changed_message(stream, info.sequences.start);
             failure(Outcome::Final, reason, text).into()
         }
@@ -326,7 +331,7 @@ async fn find_first_record(
         from = StreamStart::Sequence(end_of(&info));
     }
     let may_have_uncommitted = log.has_committed() || log.lacks_quorum();
-    let found = log.with_streams(move |streams| {
+    let found = ColdReads::search(log, move |streams| {
         streams.follow()?;
         let info = streams.info_with(&stream, &ConsumerFilter::None).0?;
         if id.is_some_and(|id| id != info.id) {

@@ -33,7 +33,7 @@ use crate::node::error::RequestError;
 use crate::node::peers::dial::lifetime;
 use crate::node::previous_release::ResentRequest;
 use crate::node::requests::json;
-use crate::node::{AgeLimit, Compaction, Erasure, Log, failure};
+use crate::node::{AgeLimit, Compaction, Erasure, Log, TierRequest, failure};
 use crate::traffic::{RequestKind, StartedRequests};
 
 /// How long a new lane may wait for memory. Later lanes of the same connection queue behind it.
@@ -378,6 +378,10 @@ async fn serve_json(
         }
         JsonRequest::SearchKey { search, key } => {
             run(sender, process.search_key(log, client, search, key)).await
+        }
+        JsonRequest::TierLog { confirm } => run(sender, process.tier(log, client, confirm)).await,
+        JsonRequest::NodeTiering { node_id, backup_lsn } => {
+            run(sender, TierRequest::new(log).respond_as(node_id, backup_lsn)).await
         }
         JsonRequest::DiskUsage { query, log } => run(sender, process.serve_usage(query, log)).await,
         JsonRequest::BranchesKeeping { stream } => run(sender, log.branches_keeping(stream)).await,

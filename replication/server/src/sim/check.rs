@@ -360,7 +360,7 @@ impl Checker {
         let promises = [("acknowledged", &self.acknowledged), ("committed", &self.committed)];
         let read_failure = |error| Broken(format!("in the end node {node}: {error}"));
         let mut lsn = replica.log().first_lsn();
-        for result in replica.log().iter(..).map_err(read_failure)?.skipping_removed() {
+        for result in replica.log().iter(lsn..).map_err(read_failure)?.skipping_removed() {
             let record = result.map_err(read_failure)?;
             self.check_removed(node, replica, lsn..record.lsn)?;
             lsn = record.lsn;

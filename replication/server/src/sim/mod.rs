@@ -20,6 +20,6 @@ pub mod world;
 pub use check::Broken;
 pub use report::{
     AppendReport, CompactionReport, KeysReport, LossReport, Report, RetentionReport, SpaceReport,
-    TransactionsReport,
+    TieringReport, TransactionsReport,
 };
 pub use world::{Recovery, World};

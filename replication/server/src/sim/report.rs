@@ -381,3 +381,30 @@ impl SpaceReport {
         self.resumption_ms_max = self.resumption_ms_max.max(other.resumption_ms_max);
     }
 }
+
+/// Statistics of a tiered log in one or more runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TieringReport {
+    /// The statistics of compaction, and of the backup.
+    pub compaction: CompactionReport,
+    /// Archived segments that the nodes lacked in the end.
+    pub dropped_segments: u64,
+    /// Cold records that were read while the faults lasted.
+    pub cold_reads: u64,
+    /// Cold reads that have failed, because the store was down.
+    pub reads_in_outages: u64,
+    /// Installed snapshots that omitted segments which their sender had.
+    pub short_snapshots: u64,
+}
+
+impl TieringReport {
+    /// Adds the statistics of another run. The order does not matter.
+    pub fn add(&mut self, other: &TieringReport) {
+        self.compaction.add(&other.compaction);
+        self.dropped_segments += other.dropped_segments;
+        self.cold_reads += other.cold_reads;
+        self.reads_in_outages += other.reads_in_outages;
+        self.short_snapshots += other.short_snapshots;
+    }
+}

@@ -9,6 +9,7 @@
 //! | `clients`, `request`, `bundles` | the clients |
 //! | `faults`, `damage`, `lineages` | crashes, partitions, bad disks, and operators |
 //! | `compaction`, `backup` | compaction and erasure, on the nodes and in a backup |
+//! | `tiering` | a log whose old records are only in that backup |
 //! | `retention` | the limits of streams, and the clients of such streams |
 //! | `keys`, `replays` | the cleaner, and the writers and readers of the streams that it cleans |
 //! | `erased_keys` | an operator who erases a key of these streams |
@@ -59,6 +60,7 @@ mod streams;
 #[cfg(test)]
 mod survival_tests;
 mod tables;
+mod tiering;
 mod transactional_producer;
 mod transactions;
 

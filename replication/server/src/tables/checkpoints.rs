@@ -81,6 +81,8 @@ pub(super) struct Checkpoints {
     first_in_segment: Option<Lsn>,
     /// Whether retention waits for a checkpoint of all committed records.
     is_requested: bool,
+    /// Whether the node waits for one, whatever retention needs.
+    is_demanded: bool,
     /// Whether the log has grown enough for a checkpoint that nothing waits for.
     is_affordable: bool,
     /// The time from a skipped checkpoint to its retry. `None` if no retry is needed.
@@ -97,6 +99,7 @@ impl Checkpoints {
             log_bytes: 0,
             first_in_segment: None,
             is_requested: false,
+            is_demanded: false,
             is_affordable: true,
             skipped_retry_ms: None,
             phase: Phase::Idle,
@@ -145,6 +148,11 @@ impl Tables {
         self.checkpoints.schedule.set_interval(interval_ms);
     }
 
+    /// Sets whether a checkpoint is due as soon as one that retention needs.
+    pub(crate) fn set_checkpoint_demand(&mut self, is_demanded: bool) {
+        self.checkpoints.is_demanded = is_demanded;
+    }
+
     /// Begins a checkpoint if one is due. The previous one must be over.
     pub(crate) fn begin_checkpoint_if_due(&mut self, node: &NodeState<'_>) {
         let log = node.replica.log();
@@ -152,7 +160,7 @@ impl Tables {
         let checkpoints = &mut self.checkpoints;
         let pacing = checkpoints.pacing;
         checkpoints.log_bytes = durable.segment * checkpoints.segment_bytes + durable.offset;
-        checkpoints.is_requested = log.needs_checkpoint();
+        checkpoints.is_requested = log.needs_checkpoint() || checkpoints.is_demanded;
         checkpoints.is_affordable = log.can_afford_checkpoint();
         checkpoints.schedule.set_bytes(checkpoints.is_affordable.then_some(pacing.every_bytes));
         // SAVED-TABLES-2: on a full disk (`is_in_last_segment`), shorten the pause before the next

@@ -228,6 +228,56 @@ pub(super) const LOG_METRICS: &[Metric<Status>] = &[
         help: "Whether the backup cannot be written, read or pruned.",
     },
     Metric {
+        name: "tiering_local_lsn",
+        source: Number(|log| Some(log.tiering.as_ref()?.local_lsn)),
+        help: "The oldest record on this disk.",
+    },
+    Metric {
+        name: "tiering_archived_lsn",
+        source: Number(|log| Some(log.tiering.as_ref()?.archived_lsn)),
+        help: "The node drops no record from this LSN on.",
+    },
+    Metric {
+        name: "tiering_cold_bytes",
+        source: Number(|log| Some(log.tiering.as_ref()?.cold_bytes)),
+        help: "An estimate of the live cold records.",
+    },
+    Metric {
+        name: "tiering_droppable_bytes",
+        source: Number(|log| Some(log.tiering.as_ref()?.droppable_bytes)),
+        help: "Segments that may be dropped now.",
+    },
+    Metric {
+        name: "tiering_waiting_bytes",
+        source: Number(|log| Some(log.tiering.as_ref()?.waiting_bytes)),
+        help: "Sealed segments that are not archived yet.",
+    },
+    Metric {
+        name: "tiering_full_in_seconds",
+        source: Millis(|log| log.tiering.as_ref()?.full_in_ms),
+        help: "While tiering stands still: the estimated time until the disk is full.",
+    },
+    Metric {
+        name: "tiering_cached_bytes",
+        source: Number(|log| Some(log.tiering.as_ref()?.cold_reads.cached_bytes)),
+        help: "The cache of cold reads, for all logs of the node.",
+    },
+    Metric {
+        name: "tiering_downloads_total",
+        source: Number(|log| Some(log.tiering.as_ref()?.cold_reads.downloads)),
+        help: "Downloads into the cache of cold reads.",
+    },
+    Metric {
+        name: "tiering_downloaded_bytes_total",
+        source: Number(|log| Some(log.tiering.as_ref()?.cold_reads.downloaded_bytes)),
+        help: "Bytes downloaded into the cache of cold reads.",
+    },
+    Metric {
+        name: "tiering_download_failures_total",
+        source: Number(|log| Some(log.tiering.as_ref()?.cold_reads.failures)),
+        help: "Failed downloads into the cache of cold reads.",
+    },
+    Metric {
         name: "streams",
         source: Number(|log| Some(log.streams.as_ref()?.streams)),
         help: "Number of streams.",

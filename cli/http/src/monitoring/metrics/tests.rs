@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_client::{FollowerStatus, SlowConsumer, StreamsStatus, TransactionStatus};
+use cairnlog_client::{
+    FollowerStatus, SlowConsumer, StreamsStatus, TieringStatus, TransactionStatus,
+};
 use cairnlog_replication::{Role, Status};
 
 use super::to_text;
@@ -65,6 +67,20 @@ fn a_leader_has_numbers() {
         "# TYPE cairnlog_events_total counter",
         "cairnlog_events_total{event=\"leads\"} 3",
         "cairnlog_events_total{event=\"leader_lost\"} 0",
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
+    }
+}
+
+#[test]
+fn only_a_tiered_log_has_metrics_of_tiering() {
+    assert!(!to_text(&leader().into()).contains("cairnlog_tiering_"));
+    let tiering = TieringStatus { local_lsn: 40, full_in_ms: Some(1500), ..Default::default() };
+    let text = to_text(&Status { tiering: Some(tiering), ..leader() }.into());
+    for line in [
+        "cairnlog_tiering_local_lsn 40",
+        "cairnlog_tiering_full_in_seconds 1.5",
+        "# TYPE cairnlog_tiering_downloads_total counter",
     ] {
         assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
     }

@@ -141,7 +141,7 @@ impl EventId {
         }
         // The log may have forgotten the client's writer together with its trimmed records. A
         // record that has taken the place of a lost one then has a later LSN than the position.
-        let previous_lsn = streams.lsn_before(info, self.next_sequence).await?;
+        let previous_lsn = streams.available_lsn_before(info, self.next_sequence).await?;
         let is_replaced = previous_lsn.is_some_and(|lsn| lsn >= position.next_lsn);
         Ok(is_replaced.then_some(info.sequences.start))
     }

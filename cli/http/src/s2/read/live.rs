@@ -10,6 +10,7 @@ use cairnlog_replication::StreamInfo;
 use cairnlog_server::frontend::{
     Chunk, ChunkRequest, Delivered, Encoder, ReadSession, SessionLimits, SessionStep,
 };
+use tokio::time::timeout;
 
 use super::query::Query;
 use super::tail::StreamEnd;
@@ -22,6 +23,8 @@ use crate::s2::{BATCH_RECORDS_MAX, PING_INTERVAL};
 /// A larger `wait` is reduced to this value. A read with neither `wait` nor a limit never times
 /// out.
 const IDLE_SECONDS_MAX: u64 = 24 * 3600;
+/// After this time, a tail is reported without its timestamp.
+const TAIL_TIME_WAIT: Duration = Duration::from_secs(1);
 
 /// What the client gets next.
 pub(super) enum Step {
@@ -111,7 +114,9 @@ impl<E: Encoder> LiveRead<E> {
         // even if the stream has grown since the last read, and no record is skipped.
         let next_sequence = reader.next_sequence();
         if self.last_time_ms.is_none() && info.sequences.end == next_sequence {
-            self.last_time_ms = reader.streams().last_stream_time(info).await?;
+            // Only the backup may have the last record, and its outage must not end the read.
+            let lookup = timeout(TAIL_TIME_WAIT, reader.streams().last_stream_time(info)).await;
+            self.last_time_ms = lookup.ok().and_then(Result::ok).flatten();
         }
         Ok(position(next_sequence, self.last_time_ms.unwrap_or(0)))
     }

@@ -61,6 +61,7 @@ impl Log {
             end_lsn: backup_end_lsn,
             is_cut: random.per_mille(300),
             complete_ms: 900,
+            cold_end_lsn: None,
         };
         let backup = random.per_mille(900).then_some(backup);
         let directory = InDirectory {
@@ -75,6 +76,7 @@ impl Log {
             is_given_up: random.per_mille(100),
             is_alone: random.per_mille(200),
             is_owner: random.per_mille(700),
+            cold: Cold::Nothing,
         };
         let directory = random.per_mille(900).then_some(directory);
         Log { facts: LogFacts { directory, backup, present: None, is_listed: true }, shared_lsn }

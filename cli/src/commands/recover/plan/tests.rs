@@ -19,9 +19,15 @@ fn facts(relation: Relation, backup_end_lsn: u64) -> Facts {
         is_given_up: false,
         is_alone: false,
         is_owner: true,
+        cold: Cold::Nothing,
     };
-    let backup =
-        InBackup { first_lsn: 1, end_lsn: backup_end_lsn, is_cut: false, complete_ms: 900 };
+    let backup = InBackup {
+        first_lsn: 1,
+        end_lsn: backup_end_lsn,
+        is_cut: false,
+        complete_ms: 900,
+        cold_end_lsn: None,
+    };
     let present = Present { end_lsn: backup_end_lsn, shared_lsn: backup_end_lsn };
     Facts {
         node_id: 1,
@@ -103,7 +109,13 @@ fn the_operator_can_choose_the_directory_of_the_same_log() {
 #[test]
 fn a_pruned_backup_does_not_replace_older_records() {
     let mut facts = facts(Relation::Ahead, 120);
-    let pruned = InBackup { first_lsn: 60, end_lsn: 120, is_cut: true, complete_ms: 900 };
+    let pruned = InBackup {
+        first_lsn: 60,
+        end_lsn: 120,
+        is_cut: true,
+        complete_ms: 900,
+        cold_end_lsn: None,
+    };
     first_log(&mut facts).backup = Some(pruned);
     assert_refused(&facts, "only the directory has those from LSN 1 to 60");
     own(&mut facts).first_lsn = 60;
@@ -222,4 +234,29 @@ fn nothing_is_recovered_from_nothing() {
     *first_log(&mut facts) =
         LogFacts { directory: None, backup: None, present: None, is_listed: true };
     assert_refused(&facts, "no log, and there is no backup");
+}
+
+/// RECOVERPLAN-4.
+#[test]
+fn a_directory_needs_the_backup_of_its_cold_records() {
+    let tiered = |relation, backup_end_lsn, cold| {
+        let mut facts = facts(relation, backup_end_lsn);
+        own(&mut facts).first_lsn = 40;
+        own(&mut facts).cold = cold;
+        facts.logs.get_mut(&1).unwrap().backup.as_mut().unwrap().cold_end_lsn = Some(70);
+        facts
+    };
+    let shareable = tiered(Relation::Contained, 80, Cold::Shareable);
+    let plan = decide(&shareable).unwrap();
+    assert_eq!(cold_end_lsn(&shareable.logs[&1], plan.source_of(1)), Some(40));
+    assert!(!plan.restores_suffix(&shareable));
+
+    for (cold, advice) in [(Cold::Unshareable, "move the"), (Cold::WithoutBackup, "`backup_to`")] {
+        assert_refused(&tiered(Relation::Contained, 80, cold), advice);
+        let behind = tiered(Relation::Ahead, 120, cold);
+        let plan = decide(&behind).unwrap();
+        assert_eq!(cold_end_lsn(&behind.logs[&1], plan.source_of(1)), Some(70));
+        assert!(plan.restores_suffix(&behind));
+        assert_refused(&Facts { is_directory_chosen: true, ..behind }, advice);
+    }
 }

@@ -65,7 +65,7 @@ fn absent_records(
 ) -> Vec<Expected> {
     let present: HashSet<(&str, u64)> =
         records.iter().map(|(name, record)| (&**name, record.sequence)).collect();
-    let log_start = streams.view().first_lsn();
+    let log_start = streams.view().oldest_lsn();
     let mut absent = Vec::new();
 
     let live = streams.lock();

@@ -70,6 +70,8 @@ pub(super) struct PrefixRead<'a> {
     scanner: Option<Records>,
     /// The streams of the prefix that have records to read, sorted by id. `None` until listed.
     wanted: Option<Vec<WantedStream>>,
+    /// The end of the last object of the backup that has records of the prefix.
+    wanted_object_end: Lsn,
     read_bytes: u64,
     budget_bytes: u64,
     /// The index is tried only if the budget has reached this size.
@@ -89,6 +91,7 @@ impl<'a> PrefixRead<'a> {
             end_lsn,
             scanner: None,
             wanted: None,
+            wanted_object_end: Lsn::NONE,
             read_bytes: 0,
             budget_bytes: INITIAL_BUDGET_BYTES,
             retry_budget_bytes: 0,
@@ -100,6 +103,8 @@ impl<'a> PrefixRead<'a> {
         while !self.is_done() {
             match self.step() {
                 Ok(()) => {}
+                // The objects of the backup that the read has passed may leave the cache.
+                Err(error) if error.is_cold() && self.next_lsn > self.page.from_lsn => break,
                 Err(error) if self.page.records.is_empty() => return Err(error),
                 // The caller gets the records before the error, and the next read returns it.
                 Err(_) => break,
@@ -116,6 +121,9 @@ impl<'a> PrefixRead<'a> {
 
     /// Reads the batches of one search of the index, or else scans one batch.
     pub(super) fn step(&mut self) -> Result<(), StreamError> {
+        if self.view.is_cold(self.next_lsn) {
+            return self.step_through_backup();
+        }
         if self.budget_bytes >= self.retry_budget_bytes && !self.is_next_batch_cached() {
             if let Some(batches) = self.search_index()
                 && self.read_batches(&batches)?
@@ -123,6 +131,25 @@ impl<'a> PrefixRead<'a> {
                 return Ok(());
             }
             self.retry_budget_bytes = 2 * self.budget_bytes;
+        }
+        self.scan_batch()
+    }
+
+    /// Skips an object of the backup that has no record of the prefix, or scans one batch of it.
+    fn step_through_backup(&mut self) -> Result<(), StreamError> {
+        if self.next_lsn >= self.wanted_object_end {
+            let summary = self.view.cold()?.describe(self.next_lsn)?;
+            self.read_bytes += to_u64(summary.contents.memory_bytes());
+            let has_prefix = self.streams.with_table(|table| {
+                let mut streams =
+                    summary.contents.stream_ids().filter_map(|id| table.find_by_id(id));
+                streams.any(|stream| stream.name.starts_with(self.prefix))
+            });
+            if !has_prefix {
+                self.next_lsn = summary.lsns.end.min(self.end_lsn);
+                return Ok(());
+            }
+            self.wanted_object_end = summary.lsns.end;
         }
         self.scan_batch()
     }
@@ -263,7 +290,7 @@ impl<'a> PrefixRead<'a> {
         let scanner = match &mut self.scanner {
             Some(scanner) if scanner.next_lsn() == self.next_lsn => scanner,
             outdated => {
-                outdated.insert(Records::new(self.view.clone(), self.next_lsn..self.end_lsn)?)
+                outdated.insert(Records::with_cold(self.view.clone(), self.next_lsn..self.end_lsn)?)
             }
         };
         match scanner.next_batch() {

@@ -57,7 +57,7 @@ impl TransactionTimers {
 impl StreamRetention {
     /// The operations that transactions require now, even while expiry is paused.
     pub(in crate::streams) fn due_for_transactions(&self) -> Vec<DueOperation> {
-        let log_start = self.log.first_lsn();
+        let log_start = self.log.oldest_lsn();
         let live = self.streams.lock();
         if live.table.transactional_id_count() == 0 || live.table.first_lost_lsn().is_some() {
             return Vec::new();
@@ -97,7 +97,7 @@ impl StreamRetention {
     /// Finds trims that remove from the table the holes of aborted records which the log has
     /// dropped. The log's retention itself does not change the table.
     fn trims_of_dropped_holes(&self) -> Vec<Decision> {
-        let log_start = self.log.first_lsn();
+        let log_start = self.log.oldest_lsn();
         let mut ids = Vec::new();
         self.streams.scan(|stream| {
             if stream.first_lsn < log_start

@@ -147,7 +147,7 @@ impl StreamRetention {
     /// The ages of the records that are committed now.
     pub(in crate::streams) fn ages(&self) -> Ages {
         let reading = self.read_clocks();
-        let lsns = self.log.first_lsn()..self.streams.committed_lsn();
+        let lsns = self.log.oldest_lsn()..self.streams.committed_lsn();
         let mut state = self.expiry.lock();
         state.clock.handle_reading(reading);
         Ages::new(state.clock.clone(), lsns, self.log.shared().config.is_replica)

@@ -96,7 +96,8 @@ impl StreamRetention {
         }
         let operations = round.take_operations();
 
-        if let Some(error) = round.error.take() {
+        // A round that waits for the backup, `all_due`, handles the cold records.
+        if let Some(error) = round.error.take().filter(|error| !error.is_cold_miss()) {
             shared.jobs.record_error(Job::StreamRetention, error);
         }
         if round.next_id.is_none() {
@@ -150,7 +151,7 @@ impl StreamRetention {
         // This may wait for the disk, so it is done before the table is locked.
         let timeline = timeline_of(shared);
         let reading = self.read_clocks();
-        let first_lsn = self.log.first_lsn();
+        let first_lsn = self.log.oldest_lsn();
         let committed_lsns = first_lsn..self.streams.committed_lsn();
 
         let live = self.streams.lock();

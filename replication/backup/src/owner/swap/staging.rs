@@ -4,7 +4,8 @@
 //! Each attempt has a tag of its own, and is valid for one version of the old head. A job may
 //! therefore delete the objects of an unknown tag after it has replaced that version.
 //!
-//! Bounds: all entries of the manifest and of its forks, about 200 bytes for each object.
+//! Bounds: all entries of the manifest and of its forks, about 200 bytes for each object. Of a
+//! tiered log, only those from about the last checkpoint before the divergence on.
 
 use std::sync::Arc;
 
@@ -18,7 +19,9 @@ use crate::forks::{History, read_histories, store_fork};
 use crate::manifest::{Head, MANIFEST, Manifest, ManifestError, NO_LINEAGE, Owner, Span};
 use crate::omitted::complete;
 use crate::outline::{Outline, Pages};
-use crate::owner::sharing::longest_shared_spans;
+use crate::owner::sharing::{
+    continues, has_cold_records_of, is_enough_for_swap, longest_shared_spans,
+};
 use crate::owner::{find_head, founder_of};
 use crate::pages::{Loaded, PageCache, PageWriter};
 use crate::scrub::ScrubState;
@@ -56,20 +59,25 @@ pub(super) struct Staged {
 struct Stored {
     head: Head,
     version: Option<Version>,
-    /// Has no abridged page.
+    /// Has no abridged page. The new head lists the skipped ones again.
     outline: Outline,
     cache: PageCache,
 }
 
 impl Stored {
-    fn load(store: &dyn Store) -> Result<Stored, BackupError> {
+    fn load(store: &dyn Store, new_log: Option<&mut NewLog<'_>>) -> Result<Stored, BackupError> {
         let mut cache = PageCache::default();
         if find_head(store)?.is_none() {
             let manifest = Manifest::new(0, NO_LINEAGE);
             let outline = Outline::new(manifest.clone(), Pages::new(), MANIFEST);
             return Ok(Stored { head: Head::new(manifest), version: None, outline, cache });
         }
-        let Loaded { mut outline, head, version } = cache.load(store, MANIFEST)?;
+        let Loaded { mut outline, head, version } = match new_log {
+            Some(NewLog { source, end_lsn, .. }) => cache.load_suffix(store, &mut |outline| {
+                is_enough_for_swap(store, outline, &mut **source, *end_lsn)
+            })?,
+            None => cache.load(store, MANIFEST)?,
+        };
         outline.expand(store, |_, _| true)?;
         Ok(Stored { head, version: Some(version), outline, cache })
     }
@@ -89,6 +97,9 @@ impl Stored {
         let mut head = Head { recent: self.outline.sparse.clone(), pages: Vec::new(), ..new };
         let writer = PageWriter::new(store, &mut self.cache);
         writer.write_edit(&self.head, &self.outline, &mut head, now_ms)?;
+        if let Some(skipped) = &self.outline.skipped {
+            skipped.put_back(&mut head);
+        }
         Ok(head)
     }
 }
@@ -100,10 +111,10 @@ impl Recovery {
         &self,
         store: Arc<dyn Store>,
         log: u32,
-        new_log: Option<&mut NewLog<'_>>,
+        mut new_log: Option<&mut NewLog<'_>>,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Option<Staged>, BackupError> {
-        let mut stored = Stored::load(&*store)?;
+        let mut stored = Stored::load(&*store, new_log.as_deref_mut())?;
         let old = &stored.outline.sparse;
         if old.replaced_owners().iter().any(|owner| owner.id == self.owner_id) {
             return Err(BackupError::Replaced);
@@ -140,7 +151,7 @@ impl Recovery {
         let store = copier.store();
         let mut head = self.begin_head(log, stored);
         let histories = self.read_histories(&*store, stored, &head.recent)?;
-        if let Some(NewLog { lineage_id, end_lsn, source, .. }) = new_log {
+        if let Some(NewLog { lineage_id, end_lsn, has_cold_records, source, .. }) = new_log {
             let complete_ms = Some(self.options.now_ms);
             let state = SourceState { commit_lsn: *end_lsn, complete_ms, ..source.state()? };
             let old_log_id = stored.head.recent.log_id;
@@ -149,6 +160,14 @@ impl Recovery {
             }
             let newest_first = histories.iter().rev().filter_map(History::manifest);
             head.recent.spans = longest_shared_spans(newest_first, &mut **source, &state)?;
+            let shared = &head.recent.spans;
+            // OWNER-6. A late upload has changed the history since it was loaded.
+            if stored.outline.skipped.as_ref().is_some_and(|skipped| !continues(shared, skipped)) {
+                return Err(BackupError::Busy);
+            }
+            if *has_cold_records && !has_cold_records_of(shared, &state) {
+                return Err(BackupError::UnsharedColdRecords(state.first_lsn));
+            }
             head.recent.continue_with(state.log_id, *lineage_id);
             let owner = head.recent.owners.last_mut().expect("the head has the new owner");
             owner.source_lineage_id = state.lineage_id;
@@ -215,12 +234,18 @@ impl Recovery {
     ) -> Result<Vec<History>, BackupError> {
         let Some(replaced) = new.replaced_owners().last() else { return Ok(Vec::new()) };
         // A restore includes the uploads of an interrupted copy, so the fork does too.
-        let present = complete(store, &stored.outline)?.outline.into_whole(store)?;
+        let completed = complete(store, &stored.outline)?.outline;
+        let skipped_end = completed.skipped.as_ref().map(|skipped| skipped.end);
+        if skipped_end.is_some() != stored.outline.skipped.is_some() {
+            // The spare manifest has become the newer one meanwhile.
+            return Err(BackupError::Busy);
+        }
+        let present = completed.into_whole(store)?;
         if present.owner_tag() != replaced.tag {
             let is_unchanged = find_head(store)?.map(|(_, version)| version) == stored.version;
             return Err(if is_unchanged { LATER_OWNER_IN_SPARE.into() } else { BackupError::Busy });
         }
-        let mut histories = read_histories(store, &present)?;
+        let mut histories = read_histories(store, &present, skipped_end)?;
         if !present.is_dropped() {
             let replaced_ms = self.options.now_ms;
             histories.push(History::Intact {

@@ -1,6 +1,6 @@
 //! A store in memory that can fail, or let another process run, before any request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -26,6 +26,8 @@ pub(super) struct Connection {
     event_at: usize,
     event: Mutex<Option<Event>>,
     pub(super) lists_nothing: AtomicBool,
+    /// The pages of the manifest that were read.
+    pub(super) read_pages: Mutex<BTreeSet<String>>,
 }
 
 impl Connection {
@@ -52,6 +54,7 @@ impl Connection {
             event_at,
             event: Mutex::new(Some(event)),
             lists_nothing: AtomicBool::new(false),
+            read_pages: Mutex::default(),
         })
     }
 
@@ -84,6 +87,9 @@ impl fmt::Debug for Connection {
 impl Store for Connection {
     fn get(&self, name: &str) -> Result<Option<(Vec<u8>, Version)>, StoreError> {
         self.begin(name)?;
+        if name.starts_with("pages/") {
+            self.read_pages.lock().insert(name.to_owned());
+        }
         self.objects.get(name)
     }
 

@@ -117,8 +117,19 @@ impl Node {
         let disk = SimDisk::new(end_lsn.get());
         disk.set_now_ms(self.now_ms);
         restore_on(&LogStore::new(history, self.number), &disk, end_lsn).unwrap();
+        self.restored_on(disk, end_lsn)
+    }
+
+    /// Opens a disk to which this node's records below `end_lsn` were restored.
+    pub(super) fn restored_on(&self, disk: SimDisk, end_lsn: Lsn) -> Node {
         let steps = self.steps.iter().filter(|step| step.end_lsn <= end_lsn).cloned().collect();
         Node::on(disk, self.number, !self.lineage_id, self.now_ms, steps)
+    }
+
+    pub(super) fn tiered(self) -> Node {
+        let node = self.at_level_10();
+        node.log.append_all(&[StreamAppend::to_log().tiering(Lsn::FIRST)]).unwrap();
+        node
     }
 
     pub(super) fn end_lsn(&self) -> Lsn {
@@ -186,7 +197,13 @@ impl Node {
     }
 
     pub(super) fn new_log(&self, lineage_id: u128) -> NewLog<'static> {
-        NewLog { log: self.number, lineage_id, end_lsn: self.end_lsn(), source: self.source() }
+        NewLog {
+            log: self.number,
+            lineage_id,
+            end_lsn: self.end_lsn(),
+            has_cold_records: false,
+            source: self.source(),
+        }
     }
 
     pub(super) fn copy(&self, store: Arc<dyn Store>) -> Result<Copied, BackupError> {

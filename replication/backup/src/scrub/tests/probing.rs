@@ -22,7 +22,8 @@ fn change_head(backup: &Backup, change: impl FnOnce(&mut Manifest)) {
 /// Adds a checkpoint, before which the log has deleted the records below `first_lsn`.
 fn add_checkpoint(backup: &Backup, lsn: u64, first_lsn: u64) {
     let parts = vec![(3, digest(b"one"))];
-    let checkpoint = Checkpoint { lsn, time_ms: 1000 * lsn, first_lsn, parts, owner_tag: 0 };
+    let checkpoint =
+        Checkpoint { lsn, time_ms: 1000 * lsn, first_lsn, parts, owner_tag: 0, is_tiered: false };
     backup.inner.put(&checkpoint.names().next().unwrap(), b"one".to_vec()).unwrap();
     change_head(backup, |manifest| manifest.spans.last_mut().unwrap().checkpoints.push(checkpoint));
 }

@@ -68,6 +68,7 @@ fn optional_fields_are_sent_only_with_a_value() {
         "standbys": [{"node_id": 4, "connected": true, "behind_bytes": 4096, "behind_ms": 20}],
         "advertised": {"kafka": ["a:9092"]},
         "names_digest": "0a",
+        "tiering": TieringStatus::default(),
         "refused_files": ["names.toml"],
         "missing_host_because": "no host",
         "token_file": {"fingerprint": "7f", "tokens": 2, "age_ms": 5},

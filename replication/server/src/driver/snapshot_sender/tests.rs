@@ -1,7 +1,11 @@
 //! Tests which checkpoint a peer is offered after an interruption, and which chunks it gets.
 
 use cairnlog_engine::Config;
+use cairnlog_engine::cold::Archived;
+use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::StreamAppend;
+use cairnlog_engine::streams::server::{ReplicaStreams, StreamSubmission};
 
 use super::*;
 use crate::driver::storage::tests::{fill_until_segment, leading_storage};
@@ -117,4 +121,102 @@ fn a_reopened_checkpoint_is_not_resumed() {
     log.checkpoint(offer.state_lsn, |out| out.write_all(b"xxyyzz")).expect("nothing fails");
     assert_eq!(offer_in(&mut sender, &storage, 2), offer, "it looks the same");
     assert_eq!(sender.read(PEER, 2, 4, 2), None);
+}
+
+/// A log that is tiered in segment 3, and has dropped nothing. It ends in segment 24.
+struct TieredLog {
+    storage: Storage,
+    /// The ends of the segments 2, 20 and 22.
+    ends: [LogPosition; 3],
+}
+
+impl TieredLog {
+    fn new() -> TieredLog {
+        let storage = leading_storage(&SimDisk::new(1), Config::with_segment_bytes(64 << 10));
+        let replica = storage.replica();
+        let first_end = fill_until_segment(&storage, 3);
+        replica.raise_to_level_10().expect("nothing fails");
+        ReplicaStreams::switch_on(replica).expect("nothing fails");
+        let streams = ReplicaStreams::open(replica).expect("nothing fails");
+        streams.lead(replica.epoch()).expect("it leads");
+        let parts = [StreamAppend::to_log().tiering(Lsn::FIRST)];
+        let Ok(StreamSubmission::New(ticket, _)) = streams.submit(replica.epoch(), &parts, None)
+        else {
+            panic!("the log is not tiered yet");
+        };
+        ticket.wait().expect("nothing fails");
+        replica.set_commit_lsn(replica.log().durable_lsn());
+        streams.follow().expect("nothing fails");
+
+        let ends = [first_end, fill_until_segment(&storage, 21), fill_until_segment(&storage, 23)];
+        fill_until_segment(&storage, 24);
+        replica.set_commit_lsn(replica.log().durable_lsn());
+        TieredLog { storage, ends }
+    }
+
+    fn checkpoint(&self, lsn: Lsn) {
+        let log = self.storage.replica().log();
+        log.checkpoint(lsn, |out| out.write_all(b"state")).expect("nothing fails");
+    }
+
+    fn archive(&self, end: LogPosition) {
+        self.storage.replica().log().set_archived(Archived { end_lsn: end.lsn, may_drop: true });
+    }
+
+    /// Where the snapshot starts for a peer whose log ends in this segment, or is empty for 0.
+    fn short_start(&self, segment: u64) -> Option<LogPosition> {
+        let at = SegmentOffset { segment, offset: 0 };
+        let offer = SnapshotSender::default().find_short(&self.storage, PEER, 1, at);
+        offer.map(|offer| offer.beginning.at)
+    }
+}
+
+#[test]
+fn a_short_snapshot_omits_only_what_is_archived_and_in_its_checkpoint() {
+    let log = TieredLog::new();
+    let [before_tiering, middle, late] = log.ends;
+    log.archive(late);
+    log.checkpoint(before_tiering.lsn.next());
+    assert_eq!(log.short_start(0), None, "the checkpoint does not say that the log is tiered");
+    log.checkpoint(middle.lsn.next());
+    assert_eq!(log.short_start(0), Some(middle));
+    log.checkpoint(log.storage.replica().log().durable_lsn());
+    assert_eq!(log.short_start(0), Some(late));
+
+    let obstructed = Archived { end_lsn: late.lsn, may_drop: false };
+    log.storage.replica().log().set_archived(obstructed);
+    assert_eq!(log.short_start(0), None);
+}
+
+#[test]
+fn a_short_snapshot_is_for_an_empty_or_distant_log() {
+    let log = TieredLog::new();
+    let [early, middle, _] = log.ends;
+    log.checkpoint(log.storage.replica().log().durable_lsn());
+    log.archive(early);
+    assert_eq!(log.short_start(0), Some(early));
+    assert_eq!(log.short_start(1), None);
+    log.archive(middle);
+    assert_eq!(log.short_start(3), Some(middle));
+    assert_eq!(log.short_start(4), None);
+}
+
+#[test]
+fn a_log_with_cold_records_offers_no_checkpoint_from_before_tiering() {
+    let log = TieredLog::new();
+    let [before_tiering, middle, late] = log.ends;
+    let replica = log.storage.replica();
+    let tiering_lsn = replica.log().tiering().expect("the operation is committed").lsn;
+    log.checkpoint(tiering_lsn);
+    let wanted = |lsn_min| WantedCheckpoint { lsn_min, lsn_max: Lsn::MAX, must_be_horizon: false };
+    assert!(replica.offered_checkpoint(wanted(Lsn::FIRST)).is_some());
+    assert!(replica.offered_checkpoint(wanted(before_tiering.lsn)).is_none(), "the peer has some");
+
+    log.checkpoint(middle.lsn);
+    log.checkpoint(late.lsn);
+    log.archive(before_tiering);
+    trim(&log.storage);
+    assert_eq!(replica.log().first_lsn(), before_tiering.lsn);
+    assert_eq!(replica.snapshot_start(tiering_lsn), None);
+    assert_eq!(replica.snapshot_start(tiering_lsn.next()), replica.beginning());
 }

@@ -13,7 +13,7 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamPlace;
 
 use crate::admission::{AckTarget, Append, PendingAppend};
-use crate::node::Log;
+use crate::node::{ColdReads, Log};
 
 impl Log {
     /// The response to the first attempt of an append to streams, whose records start at
@@ -25,7 +25,7 @@ impl Log {
         first_lsn: Lsn,
     ) -> Result<PendingAppend, Failure> {
         let counts = append.content.records_per_part();
-        let lookup = self.with_streams(move |streams| streams.places_at(first_lsn, &counts));
+        let lookup = ColdReads::search(self, move |streams| streams.places_at(first_lsn, &counts));
         let (lsns, mut positions) = lookup.await?;
 
         // A part without records wrote nothing from which its position could be read. Use the tail
@@ -65,7 +65,7 @@ impl Log {
         }
         let search = || {
             let name = stream.to_owned();
-            self.with_streams(move |streams| streams.tail_before(&name, lsn))
+            ColdReads::search(self, move |streams| streams.tail_before(&name, lsn))
         };
         if let Some(tail) = search().await? {
             return Ok(Some(tail));

@@ -22,7 +22,7 @@ use crate::driver::setup::Setup;
 use crate::driver::storage::Storage;
 use crate::node::append::backlogs;
 use crate::node::config::{Coordination, ServerConfig, in_ms};
-use crate::node::operator::{backup, enable_compaction, job_warnings};
+use crate::node::operator::{backup, enable_compaction, end_tiering, job_warnings};
 use crate::node::peers::handler::PeerHandler;
 use crate::node::peers::{LogIdentity, level, roster};
 use crate::node::{AgeLimit, Log, ServerError, majority_wait, tables, work};
@@ -77,6 +77,7 @@ impl Opening {
         level::spawn(&log);
         backup::spawn(&log)?;
         enable_compaction::spawn(&log);
+        end_tiering::spawn(&log)?;
         job_warnings::spawn(&log);
         tokio::spawn(backlogs::watch(Arc::downgrade(&log)));
         self.node.set_log(log);

@@ -22,7 +22,7 @@ impl AtRisk {
         }
         // This leader commits by itself, so a commit does not show that another node has a record.
         if let Some(copy) = second_copy {
-            let records = status.end_lsn.saturating_sub(copy.end_lsn.get().max(status.first_lsn));
+            let records = status.end_lsn.saturating_sub(copy.end_lsn.get().max(status.local_lsn()));
             let at_risk = AtRisk { records, bytes: copy.behind_bytes, ms: copy.behind_ms };
             return Some(if records == 0 { AtRisk::default() } else { at_risk });
         }

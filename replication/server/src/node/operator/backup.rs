@@ -13,7 +13,7 @@
 //! between the steps, `restorability` concludes what it can restore, and `reporting` tells the
 //! operator. `divergence` keeps a deposed leader from blaming the backup. `ownership` stops a node
 //! whose cluster a recovery has replaced. `coverage` decides whether the log may rely on the backup
-//! to undo deletions.
+//! to undo deletions, and `archiving` which segments a tiered log may drop.
 //!
 //! Invariants
 //!  AUTOBACKUP-1. Retention waits for the backup, also after a restart, as long as that retains at
@@ -29,6 +29,7 @@
 //! Threads: one dedicated thread, which may wait for the disk and the store, and one for each
 //! upload. They end with the server, and do not keep the log open while they wait for the store.
 
+mod archiving;
 mod coverage;
 mod divergence;
 mod erasing;
@@ -51,6 +52,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::Job;
 use parking_lot::Mutex;
 
+use self::archiving::Archive;
 use self::divergence::Divergence;
 use self::erasing::Erasure;
 use self::ownership::{EditStore, Location};
@@ -69,6 +71,7 @@ use self::stopping::LastCopyRequest;
 use self::verifying::Verifier;
 use self::watching::Watcher;
 use self::writer_id::writer_id;
+use super::end_tiering::excuse_cold_records;
 use crate::driver::handle::Handle;
 use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind};
@@ -124,10 +127,13 @@ struct BackupState {
     falls_behind_because: Option<&'static str>,
     /// When a step is due because an operator waits for it.
     requested_step_at: Option<Instant>,
+    /// Whether the next copy includes the newest checkpoint, even if none is due.
+    is_checkpoint_requested: bool,
     /// The erasure that was requested last.
     erasure: Option<Erasure>,
     /// The results of verification. `None` until this node has read them.
     scrub: Option<ScrubState>,
+    archive: Archive,
     stalls: Stalls,
     /// Limits the concurrent uploads. All logs use the slots of log 1. `None` until the first
     /// copier is opened.
@@ -382,6 +388,7 @@ impl BackupThread {
         let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
         self.source.required_log()?.backup.state.lock().is_expected = expects_backup;
         let result = self.copy_or_look(input, expects_backup);
+        let result = result.map_err(|error| excuse_cold_records(&self.source.log, error));
         // If this node stops leading, it may never read again.
         self.source.close_segment();
         if let Err(error) = &result {
@@ -446,8 +453,9 @@ impl BackupThread {
         if self.is_stopping {
             copier.prepare_stop();
         }
+        let is_requested = self.source.required_log()?.backup.take_checkpoint_request();
         let log = Weak::clone(&self.source.log);
-        copier.copy(&mut self.source, input.with_checkpoint, &mut |_| {
+        copier.copy(&mut self.source, input.with_checkpoint || is_requested, &mut |_| {
             record_progress(&log, Job::Backup)
         })
     }
@@ -529,6 +537,16 @@ impl ServerBackup {
     /// Makes the next step due soon, however long the interval is.
     pub(super) fn request_step(&self) {
         self.state.lock().requested_step_at = Some(Instant::now() + REQUESTED_PAUSE);
+    }
+
+    /// Makes the next step due soon, and the next copy include the newest checkpoint.
+    pub(in crate::node) fn request_checkpoint(&self) {
+        self.state.lock().is_checkpoint_requested = true;
+        self.request_step();
+    }
+
+    fn take_checkpoint_request(&self) -> bool {
+        std::mem::take(&mut self.state.lock().is_checkpoint_requested)
     }
 
     /// Reports to the other nodes, and records in a file next to the log, that this address has a

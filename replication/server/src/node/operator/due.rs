@@ -10,9 +10,9 @@ use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::streams::server::{AllDue, DueOperation, ReplicaStreams};
 use cairnlog_engine::{Lsn, OrderedAppender};
 
-use crate::node::Log;
 use crate::node::append::WAIT_MAX;
 use crate::node::streams::DueAppend;
+use crate::node::{ColdReads, Log};
 
 /// The result of [`DueAppender::enforce_all_limits`].
 pub(super) struct EnforcedLimits {
@@ -41,7 +41,7 @@ impl<'a> DueAppender<'a> {
     pub(super) async fn enforce_all_limits(log: &Arc<Log>) -> Result<EnforcedLimits, Failure> {
         let (epoch, _) = log.wait_for_leader_streams().await?;
         let appender = DueAppender::new(log, epoch);
-        let search = log.with_streams(|streams| Ok::<_, StreamError>(streams.all_due()));
+        let search = ColdReads::waiting(log, |streams| Ok(streams.all_due()));
         let AllDue { operations, search_error } = search.await?;
         let end_lsn = appender.commit(operations).await?;
         Ok(EnforcedLimits { end_lsn, search_error })

@@ -23,6 +23,7 @@ use cairnlog_client::wire::erasure::{
 use cairnlog_client::wire::json::JsonRequest;
 use cairnlog_client::wire::request::{Ack, Failure, Outcome, Reason};
 use cairnlog_engine::Lsn;
+use cairnlog_engine::cold::{ColdAccess, with_cold_access};
 use cairnlog_engine::streams::{StreamAppend, StreamError};
 use cairnlog_protocol::node_id::NodeId;
 use tokio::task::JoinSet;
@@ -64,7 +65,11 @@ impl Erasure {
         }
         if !dead_for.is_zero() {
             check_age_is_known(log, dead_for).await?;
-            let search = log.run_blocking(move |log| log.engine().lsn_at_age(dead_for)).await?;
+            let search = log
+                .run_blocking(move |log| {
+                    with_cold_access(ColdAccess::Wait, || log.engine().lsn_at_age(dead_for))
+                })
+                .await?;
             let Some(lsn) = search.map_err(|error| log.stream_failure(&error.into()))? else {
                 let text = "cannot tell what has been dead for that long: the leader was down, or \
                             its clock has jumped ahead. Try again after the same time has passed, \
@@ -206,7 +211,8 @@ async fn check_age_is_known(log: &Arc<Log>, age: Duration) -> Result<(), Failure
     let time_ms = now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
     let search = log.run_blocking(move |log| {
         let noted = log.context.peers.clocks.noted_dates();
-        noted.doubt(time_ms, now_ms, |ms| log.engine().lsn_at_time(ms))
+        let lsn_at_time = |ms| with_cold_access(ColdAccess::Wait, || log.engine().lsn_at_time(ms));
+        noted.doubt(time_ms, now_ms, lsn_at_time)
     });
     match search.await?.map_err(|error| log.stream_failure(&error.into()))? {
         Some(doubt) => {

@@ -11,6 +11,7 @@ use cairnlog_engine::streams::server::{
 };
 
 use super::due::DueAppender;
+use crate::node::ColdReads;
 use crate::node::Log;
 use crate::node::error::RequestError;
 use crate::traffic::changes::PendingChanges;
@@ -43,7 +44,7 @@ impl<'a> KeyErasure<'a> {
         log.wait_until_all_committed().await?;
 
         let before = KeySearch::clone(&search);
-        let next = match log.with_streams(move |streams| search.step(streams, &key)).await? {
+        let next = match ColdReads::waiting(log, move |streams| search.step(streams, &key)).await? {
             KeyStep::Next(next) => next,
             // The newest record of a stream cannot be removed, and it has the key. Append a record
             // without effect after it, and let the client repeat the step.
@@ -79,7 +80,7 @@ async fn remove_records(
 ) -> Result<bool, RequestError> {
     let appender = DueAppender::new(log, epoch);
     loop {
-        let stepped = log.with_streams(move |streams| Ok((removal.step(streams)?, removal)));
+        let stepped = ColdReads::waiting(log, move |streams| Ok((removal.step(streams)?, removal)));
         let (step, rest) = stepped.await?;
         removal = rest;
         match step {

@@ -1,5 +1,5 @@
-//! What operators request of a node: its status, membership changes, promotion, backups and
-//! erasure.
+//! What operators request of a node: its status, membership changes, promotion, backups,
+//! erasure and tiering.
 
 mod asking;
 mod at_risk;
@@ -7,6 +7,7 @@ pub(super) mod backup;
 mod compaction;
 mod due;
 pub(super) mod enable_compaction;
+pub(super) mod end_tiering;
 mod erasure;
 pub(super) mod job_warnings;
 mod key_erasure;
@@ -15,6 +16,9 @@ mod promote;
 mod readiness;
 mod status;
 mod survival;
+mod tiered_advice;
+mod tiering;
+mod tiering_meter;
 mod usage;
 
 pub(crate) use compaction::Compaction;
@@ -23,4 +27,6 @@ pub(crate) use key_erasure::KeyErasure;
 pub(super) use membership::Membership;
 pub(super) use promote::Promotion;
 pub(super) use readiness::Readiness;
+pub(crate) use tiering::TierRequest;
+pub(super) use tiering_meter::TieringMeter;
 pub(super) use usage::UsageMeter;

@@ -136,6 +136,7 @@ impl Log {
         status.foreign_because = Readiness::new(self, &protocol).explain_foreign_nodes();
         status.missing_from_peer = self.context.missing_from_peer(&protocol);
         status.headroom_bytes = self.replica().headroom_bytes();
+        self.tiering_meter.add_to(self, &mut status);
         if let Some(at_risk) = AtRisk::of(&status, protocol.second_copy) {
             status.at_risk_records = Some(at_risk.records);
             status.at_risk_bytes = Some(at_risk.bytes);
@@ -172,7 +173,7 @@ impl Log {
             awaited: self.membership.awaited_voters(protocol),
             leader_heard_ms: protocol.heard_ms.into_iter().chain(protocol.led_ms).min(),
             log_id: Some(self.storage.identity().log_id),
-            first_lsn: stats.first_lsn.get(),
+            first_lsn: self.engine().oldest_lsn().get(),
             durable_lsn: stats.durable_lsn.get(),
             commit_lsn: self.replica().commit_lsn().get(),
             end_lsn: stats.end_lsn.get(),

@@ -10,7 +10,7 @@ use crate::survival::{Cluster, EpochStore, Records, Witness};
 
 impl Log {
     /// Which failures the log survives now. `None` unless this node leads. `status` must already
-    /// have its LSNs, `at_risk_records` and `backup`.
+    /// have its LSNs, `at_risk_records`, `backup` and `tiering`.
     pub(super) fn survival(&self, protocol: &NodeStatus, status: &Status) -> Option<Survival> {
         let voters = protocol.voters.as_ref()?;
         let witness = self.context.config.witness;
@@ -18,7 +18,8 @@ impl Log {
             witness.map(|node| Witness { node, is_connected: self.context.is_connected(node) });
         let acknowledged_lsn = status.commit_lsn.max(self.appends.unreplicated_ack_lsn());
         let records = Records {
-            first_lsn: status.first_lsn,
+            // The loss of a disk costs no cold record.
+            first_lsn: status.local_lsn(),
             acknowledged_lsn: acknowledged_lsn.min(status.end_lsn),
             safe_lsn: status.end_lsn.saturating_sub(status.at_risk_records?),
             backup_lsn: status
@@ -33,9 +34,12 @@ impl Log {
         // Records that a prune has dropped from the backup, but the log still has, would also be
         // lost with the cluster.
         let start_lsn = self.backup.start_lsn().min(records.backup_lsn.unwrap_or(0));
-        let pruned = start_lsn.saturating_sub(status.first_lsn);
+        let pruned = start_lsn.saturating_sub(records.first_lsn);
+        // Only the backup has the cold records, so those that it cannot restore count as lost.
+        let restorable_lsn = records.backup_lsn.unwrap_or(0).max(status.first_lsn);
+        let lacking = pruned + records.first_lsn.saturating_sub(restorable_lsn);
         let survival = cluster.survival(records);
-        let lost_with_cluster = survival.lost_with_cluster.map(|lost| lost.saturating_add(pruned));
+        let lost_with_cluster = survival.lost_with_cluster.map(|lost| lost.saturating_add(lacking));
         Some(Survival { critical_zones, lost_with_cluster, ..survival })
     }
 }

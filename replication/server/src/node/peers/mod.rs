@@ -52,6 +52,7 @@ use parking_lot::Mutex;
 use reach::Reach;
 use roster::Roster;
 use settings::KnownSettings;
+pub(super) use settings::normalized_url;
 use tokio::sync::watch;
 
 use super::config::ServerConfig;

@@ -231,7 +231,7 @@ fn in_seconds(duration: Duration) -> String {
     duration.as_secs_f64().to_string()
 }
 
-fn normalized_url(url: &BackupUrl) -> String {
+pub(in crate::node) fn normalized_url(url: &BackupUrl) -> String {
     match url {
         BackupUrl::Directory(path) => normalized_path(path).display().to_string(),
         BackupUrl::Bucket(..) => url.to_string().trim_end_matches('/').to_owned(),

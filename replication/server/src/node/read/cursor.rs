@@ -17,6 +17,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cairnlog_client::wire::request::{Failure, Outcome, Reason};
+use cairnlog_engine::cold::{ColdAccess, with_cold_access};
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams};
 use cairnlog_engine::streams::{StreamError, StreamRecord, StreamRecords};
@@ -25,7 +26,7 @@ use cairnlog_engine::{Lsn, LsnRange, RecordRef, Records};
 use super::replays::ReplayPermit;
 use super::visibility::out_of_range;
 use crate::node::error::RequestError;
-use crate::node::{Log, failure};
+use crate::node::{Downloads, Log, failure};
 
 /// What the visitor of a read decides about a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +88,8 @@ enum Stretch {
     /// The read is a replay that has no permit, or whose turn is over. It goes on with a new
     /// permit.
     NeedsPermit,
+    /// The next record is cold, and its download has begun.
+    NeedsDownload,
 }
 
 #[derive(Debug)]
@@ -394,16 +397,19 @@ impl Log {
         }
 
         let mut has_read = false;
+        let mut downloads = Downloads::default();
         loop {
             let replay_permit = self.replay_permits.take_if(cursor.is_replay).await;
             let permit = permit().await;
             let read = self.run_blocking(move |log| {
                 let _permit = permit;
                 let pass = |sequence, record: RecordRef<'_>| visit(&mut state, sequence, record);
-                let result = match cursor.read(log, replay_permit.as_ref(), &mut has_read, pass) {
+                let read = || cursor.read(log, replay_permit.as_ref(), &mut has_read, pass);
+                let result = match with_cold_access(ColdAccess::Load, read) {
                     Ok(stretch) => Ok(stretch),
                     // The visitor keeps its records, and the next read returns the error.
                     Err(_) if has_read => Ok(Stretch::Ended(ReadEnd::Paused)),
+                    Err(error) if error.is_cold_miss() => Ok(Stretch::NeedsDownload),
                     Err(StreamError::Read(error)) if !is_of_stream => {
                         Err(log.read_failure(&error).into())
                     }
@@ -415,6 +421,7 @@ impl Log {
             (cursor, state, visit, has_read, result) = read.await?;
             match result {
                 Ok(Stretch::NeedsPermit) => {}
+                Ok(Stretch::NeedsDownload) => downloads.wait(&self.cold).await,
                 Ok(Stretch::Ended(end)) => {
                     return Ok(ReadAttempt::Read(ReadStep { cursor, state, end }));
                 }

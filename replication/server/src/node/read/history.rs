@@ -14,8 +14,8 @@ use cairnlog_protocol::history::{History, lineage_digest};
 use parking_lot::Mutex;
 
 use crate::driver::storage::Storage;
-use crate::node::Log;
 use crate::node::error::RequestError;
+use crate::node::{ColdReads, Log};
 
 /// Derives the history of one log from its epochs, and keeps it until the newest epoch changes.
 pub(crate) struct HistoryCache {
@@ -129,7 +129,8 @@ impl Log {
         if info.id != id || id >= divergence_lsn {
             return Ok(info.sequences.start);
         }
-        let search = self.with_streams(move |streams| streams.sequence_at(&stream, divergence_lsn));
+        let search =
+            ColdReads::search(self, move |streams| streams.sequence_at(&stream, divergence_lsn));
         Ok(search.await?.min(info.sequences.end).max(info.sequences.start))
     }
 }

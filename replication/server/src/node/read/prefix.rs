@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use cairnlog_client::wire::prefix::{Isolation, Located, Scan, Scanned};
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::StreamRecord;
+use cairnlog_engine::cold::{ColdAccess, with_cold_access};
+use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_engine::streams::{StreamError, StreamRecord};
 use cairnlog_protocol::history::HistoryPosition;
 
-use crate::node::Log;
 use crate::node::error::RequestError;
+use crate::node::{ColdReads, Log};
 
 /// The maximum number of records whose LSNs a leader looks up for another node in one request.
 const LOCATED_RECORDS_MAX: usize = 1000;
@@ -34,7 +36,10 @@ impl Log {
         permit: impl Send + 'static,
     ) -> Result<Option<Scanned<NamedRecord>>, RequestError> {
         let Scan { prefix, from, lineage, records_max, bytes_max } = scan;
-        let first_lsn = self.engine().first_lsn();
+        if from < self.engine().first_lsn() {
+            ColdReads::learn_oldest_lsn(self).await?;
+        }
+        let first_lsn = self.engine().oldest_lsn();
         let end_lsn = self.committed_lsn();
 
         // The position is still valid (kept) if retention has not removed the next record, and the
@@ -67,21 +72,39 @@ impl Log {
             return Ok(is_complete.then_some(Scanned { is_at_end: true, ..empty }));
         }
 
-        let read = self.records_view(move |streams| {
-            let _permit = permit;
+        let read_page = move |streams: &ReplicaStreams, records_max| {
             let (mut records, next) =
                 streams.read_folder(&prefix, from, (records_max, bytes_max))?;
             let unstable = match isolation {
                 Isolation::Stable => streams.keep_stable(&mut records),
                 Isolation::Unstable => None,
             };
-            let mut scanned = Scanned { records, next, is_at_end: next >= end_lsn, ..empty };
+            let is_at_end = next >= end_lsn;
+            let mut scanned =
+                Scanned { is_kept, lineage: own_lineage, records, next, is_at_end, unstable: None };
             if let Some(record) = unstable {
                 scanned.stop_before(place_of(&record));
             }
-            Ok(scanned)
+            Ok::<_, StreamError>(scanned)
+        };
+        let attempt = read_page.clone();
+        let read = self.records_view(move |streams| {
+            let _permit = permit;
+            match with_cold_access(ColdAccess::Load, || attempt(streams, records_max)) {
+                Err(error) if error.is_cold_miss() => Ok(None),
+                scanned => scanned.map(Some),
+            }
         });
-        read.await
+        match read.await? {
+            Some(None) => {}
+            scanned => return Ok(scanned.flatten()),
+        }
+        // Without the permit, the scan returns one record. The next one finds its object cached.
+        let _search = self.cold.search_permit().await;
+        let wait = move |streams: &ReplicaStreams| {
+            with_cold_access(ColdAccess::Wait, || read_page(streams, 1))
+        };
+        self.records_view(wait).await
     }
 
     /// On the leader: scans the log for another node, including every record acknowledged so far,

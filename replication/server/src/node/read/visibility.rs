@@ -205,7 +205,7 @@ impl Log {
 
         // Another node may lead, and have the record.
         self.confirm_leadership().await?;
-        let range = self.engine().first_lsn()..self.engine().end_lsn();
+        let range = self.engine().oldest_lsn()..self.engine().end_lsn();
         if range.end >= min_lsn {
             return Ok(());
         }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairnlog_engine::cold::{ColdAccess, with_cold_access};
 use cairnlog_engine::replica::Job;
 use cairnlog_engine::streams::server::{Cleaner, CleaningStep};
 use tokio::sync::OwnedSemaphorePermit;
@@ -104,7 +105,8 @@ impl Driver {
     fn step(&mut self, log: &Log) -> Duration {
         let (Some(streams), Some(epoch)) = (log.streams.get(), log.led()) else { return SLEEP_MAX };
         let stalled_since = self.stalled_since.take().unwrap_or_else(Instant::now);
-        match self.cleaner.step(streams) {
+        // A pass never skips cold records: an old value would outlive its tombstone.
+        match with_cold_access(ColdAccess::Wait, || self.cleaner.step(streams)) {
             Ok(CleaningStep::Submit(due)) => match log.append_due(streams, epoch, &due) {
                 Ok(DueAppend::Done) => return Duration::ZERO,
                 Ok(DueAppend::NoCapacity | DueAppend::NotLeading) => {}

@@ -3,18 +3,21 @@
 //!
 //! `upkeep` does the work that may read much of the log, and runs in a separate thread so that the
 //! tables do not wait for it. `health` reports failures. `pace` decides how often the task runs.
-//! `cleaning` removes superseded records.
+//! `cleaning` removes superseded records. `tiering` asks for a checkpoint when tiering begins or
+//! ends.
 //!
 //! Invariant TABLES-1. The table of producers of a leader contains every idempotent append. After
 //! `Appends::handle_epoch`, no append of an earlier epoch is admitted, and those in flight become
 //! durable or are refused before the log is read. Test: `a_new_table_contains_pending_appends`.
 
 mod cleaning;
+mod cold_expiry;
 mod health;
 mod pace;
 mod producer_share;
 #[cfg(test)]
 mod tests;
+mod tiering;
 mod upkeep;
 
 use std::pin::pin;
@@ -33,6 +36,7 @@ use tokio::time::Instant;
 use self::health::{Health, report_damaged_checkpoints};
 use self::pace::Pace;
 use self::producer_share::ProducerShare;
+use self::tiering::TieringWatch;
 use self::upkeep::Upkeep;
 use super::{CommittedLogs, Log, majority_wait};
 use crate::driver::ack_progress::AckProgress;
@@ -83,6 +87,7 @@ pub(super) async fn run(log: Arc<Log>) {
             log.handle.send(LoopEvent::TablesFailed(false));
         }
         upkeep.start_unless_running(&log);
+        log.backup.start_archiving(&log);
 
         let led = task.tables.leader_epoch();
         let next_update_in = result.ok();
@@ -101,6 +106,7 @@ pub(super) async fn run(log: Arc<Log>) {
             }
         };
         if !is_running {
+            log.cold.close();
             // The only possible error is a panic in the thread, which has already been printed.
             let _ = log.run_blocking(move |log| task.save_at_shutdown(log)).await;
             return;
@@ -137,6 +143,7 @@ struct Task {
     clock: Clock,
     health: Health,
     producer_share: ProducerShare,
+    tiering: TieringWatch,
     /// False while the directory may still hold a request to fence Kafka's transactional producers,
     /// as after a restore from a snapshot of the disk.
     is_fence_settled: bool,
@@ -149,6 +156,7 @@ impl Task {
             clock: Clock::start(),
             health: Health::default(),
             producer_share: ProducerShare::of(log.context.kafka_producer_count()),
+            tiering: TieringWatch::default(),
             is_fence_settled: false,
         }
     }
@@ -167,7 +175,9 @@ impl Task {
             (Ok(()), Err(error)) => self.health.handle_error(log, error),
             (Ok(()), Ok(())) => self.health.handle_success(log),
         }
+        log.tiering_meter.sample(log);
         log.backup.update_undo_window();
+        log.backup.update_archived();
         // This removes old segments whose records were all deleted from their streams, and tells
         // compaction what is dead. Both need checkpoints, at the interval that it returns.
         let interval_ms = log.streams.get().and_then(ReplicaStreams::drop_dead);
@@ -244,6 +254,7 @@ impl Task {
         }
         let streams = open_streams(log)?;
         streams.follow()?;
+        self.tables.set_checkpoint_demand(self.tiering.update(log));
         streams.set_other_producer_count(self.producer_share.exchange(streams.producer_count()));
         publish_list_of_logs(log, streams);
         log.age_limit.update(Some(streams));

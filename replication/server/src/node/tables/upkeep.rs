@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::cleaning::Cleaning;
+use super::cold_expiry::ColdExpiry;
 use super::node_state;
 use crate::driver::clock::Clock;
 use crate::events::{Event, EventKind};
@@ -31,6 +32,7 @@ pub(super) struct Upkeep {
     round: Option<JoinHandle<()>>,
     /// Retention has a thread of its own, because a round can take minutes.
     retention: Option<JoinHandle<()>>,
+    cold_expiry: ColdExpiry,
     cleaning: Cleaning,
     earlier_checkpoints: Arc<Mutex<EarlierCheckpoints>>,
     compaction_warnings: CompactionWarnings,
@@ -42,6 +44,7 @@ impl Upkeep {
             clock: Clock::start(),
             round: None,
             retention: None,
+            cold_expiry: ColdExpiry::default(),
             cleaning: Cleaning::default(),
             earlier_checkpoints: Arc::new(Mutex::new(EarlierCheckpoints::new(Pacing::SERVER))),
             compaction_warnings: CompactionWarnings::default(),
@@ -55,6 +58,7 @@ impl Upkeep {
         if log.leads() && log.streams.get().is_some() {
             log.jobs().turn_on(Job::StreamRetention);
             self.start_retention_unless_running(log);
+            self.cold_expiry.start_if_due(log);
             self.cleaning.start_unless_running(log);
         } else {
             log.jobs().turn_off(Job::StreamRetention);

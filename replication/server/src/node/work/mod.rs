@@ -32,6 +32,7 @@ use cairnlog_client::wire::request::{Ack, Failure, Outcome, Reason, Visibility};
 use cairnlog_client::wire::streams::{Claim, ClaimOptions, StreamSelector};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::cold::{ColdAccess, with_cold_access};
 use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamChange};
 use cairnlog_engine::streams::{Command, Envelope, StreamError, StreamRecord, StreamRecords};
 use claims::{Claims, Found, SearchPage};
@@ -61,6 +62,8 @@ const COMMIT_BYTES_MAX: usize = 4 << 10;
 const SEARCH_PAGE_STREAMS: usize = 1024;
 /// The shortest time between two attempts of a waiting worker.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(5);
+/// How long a request goes on after its wait, if the next records are being downloaded.
+const COLD_WAIT: Duration = Duration::from_secs(1);
 
 /// A copy of a record of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -149,6 +152,8 @@ struct Attempt {
     table_lsn: Lsn,
     /// There was no search, because workers hold [`Claims::HELD_MAX`] claims.
     is_full: bool,
+    /// The search has ended at cold records, whose download has begun.
+    needs_download: bool,
 }
 
 /// The claims of the epoch that this node leads, or has led last.
@@ -258,9 +263,19 @@ impl WorkQueues {
                 let copy_permit = permits.and_then(|permits| permits.try_acquire_owned().ok());
                 grant(claims, streams, &options, copy_permit, now_ms)
             });
-            let Attempt { grant: granted, commands, table_lsn, is_full } = attempt.await?;
+            let Attempt { grant: granted, commands, table_lsn, is_full, needs_download } =
+                attempt.await?;
             if is_full {
                 return Err(too_many_claims().into());
+            }
+            if needs_download {
+                if Instant::now() >= deadline + COLD_WAIT {
+                    let text = "the next records are still being read from the backup: try again";
+                    return Err(failure(Outcome::Retryable, Reason::Busy, text).into());
+                }
+                // The next attempt begins with the other streams, so it awaits no download.
+                sleep(ATTEMPT_PAUSE).await;
+                continue;
             }
             if !commands.is_empty() {
                 let skipped = Box::pin(self.skip_commands(log, &commands)).await;
@@ -438,14 +453,18 @@ fn grant(
         Ok(next.found)
     };
     let mut commands = Vec::new();
-    let claim = claims.grant_next(wanted, now_ms, search, read, &mut commands);
+    let grant_next = || claims.grant_next(wanted, now_ms, search, read, &mut commands);
+    let claim = with_cold_access(ColdAccess::Load, grant_next);
     if claim.is_err() && !commands.is_empty() {
         // The streams with commands have left the queue, and nobody commits them now.
         claims.search_again();
     }
+    if claim.as_ref().is_err_and(StreamError::is_cold_miss) {
+        return Ok(Attempt { needs_download: true, ..Attempt::default() });
+    }
     let records = copy_permit.map(|permit| CopiedRecords { records, _permit: permit });
     let grant = claim?.map(|claim| Grant { claim, records });
-    Ok(Attempt { grant, commands, table_lsn: streams.table_lsn(), is_full: false })
+    Ok(Attempt { grant, commands, table_lsn: streams.table_lsn(), ..Attempt::default() })
 }
 
 /// Whether the consumer has yet to commit records of this claim. The position of the consumer

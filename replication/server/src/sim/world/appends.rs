@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::cold::{ColdAccess, with_cold_access};
 use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::StreamAppend;
@@ -332,7 +333,8 @@ fn look_up_first_attempt(
     epoch: Epoch,
     first_lsn: Lsn,
 ) -> Decision {
-    match streams.places_at(first_lsn, &append.content.records_per_part()) {
+    let records_per_part = append.content.records_per_part();
+    match with_cold_access(ColdAccess::Wait, || streams.places_at(first_lsn, &records_per_part)) {
         Ok((lsns, positions)) => {
             let target = AckTarget { ack: append.ack, epoch, lsns };
             Decision::Duplicate(PendingAppend::duplicate_in_streams(target, positions))

@@ -23,6 +23,7 @@ use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_format::packed::{unpack_object, unpacked_bytes};
 use cairnlog_protocol::node_id::NodeId;
 
+use super::tiering::TieredRun;
 use super::{Recovery, World};
 use crate::driver::storage::Storage;
 use crate::sim::Broken;
@@ -54,6 +55,8 @@ pub(super) struct Backup {
     next_round_ms: u64,
     /// The backup has erased what was dead at this LSN.
     erased_lsn: Lsn,
+    /// See [`World::run_with_tiering`].
+    pub(super) tiered: Option<TieredRun>,
 }
 
 /// The log of a running node, as a server offers it to its copier.
@@ -98,16 +101,16 @@ impl World {
         self
     }
 
-    fn backup_mut(&mut self) -> &mut Backup {
+    pub(super) fn backup_mut(&mut self) -> &mut Backup {
         self.backup.as_mut().expect("the run has a backup")
     }
 
-    fn store(&self) -> Arc<MemoryStore> {
+    pub(super) fn store(&self) -> Arc<MemoryStore> {
         Arc::clone(&self.backup.as_ref().expect("the run has a backup").store)
     }
 
     /// `None` until the first copy has stored the manifest.
-    fn manifest(&self) -> Option<Manifest> {
+    pub(super) fn manifest(&self) -> Option<Manifest> {
         read_manifest(&*self.store()).ok()
     }
 
@@ -121,7 +124,8 @@ impl World {
     /// Runs a round of the backup with this node as its source, if one is due. The checker must
     /// have read the node's committed records.
     pub(super) fn run_backup(&mut self, id: NodeId) -> Result<(), Broken> {
-        if self.backup.as_ref().is_none_or(|backup| self.now_ms < backup.next_round_ms) {
+        let is_due = self.backup.as_ref().is_some_and(|backup| self.now_ms >= backup.next_round_ms);
+        if !is_due || self.is_store_down() {
             return Ok(());
         }
         let pause_ms_max = self.random.pick(&PAUSE_MS_MAX);

@@ -94,6 +94,7 @@ impl World {
         // The checker also reads the new records here, before compaction can remove them.
         self.check_producers(id)?;
         self.run_backup(id)?;
+        self.run_tiering(id)?;
         // In a server, the rest is work of the task that waits.
         if self.process(id).is_none_or(|process| process.tables.awaits_commit()) {
             return Ok(());

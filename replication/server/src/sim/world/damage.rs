@@ -86,7 +86,8 @@ impl World {
 
     /// Damages a sealed and committed segment of a node.
     pub(super) fn damage_segment(&mut self, id: NodeId) {
-        if !self.may_lose_data(id) {
+        // The nodes of a tiered log may drop any archived segment, and then cannot repair it.
+        if !self.may_lose_data(id) || self.is_tiered_run() {
             return;
         }
         // A node that installs a snapshot would never get a segment that its sender has trimmed.
@@ -193,8 +194,10 @@ impl World {
         let mut config = self.settings_at_open().config();
         // Only a node with a damaged tail may open without some of its records.
         config.gives_up_damage = self.tail_losses.contains_key(&id);
+        self.limit_disk_of_tiered_log(id, &mut config);
         match Replica::open_on(Arc::new(disk), config) {
             Ok((replica, _)) => {
+                self.attach_cold_store(&replica);
                 self.check_reported_loss(id, &replica)?;
                 Ok(Some(replica))
             }

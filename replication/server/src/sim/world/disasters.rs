@@ -13,6 +13,7 @@
 use std::sync::Arc;
 
 use cairnlog_datadir::cluster_state;
+use cairnlog_engine::cold::{ColdAccess, with_cold_access};
 use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::replica::{NewLineage, Replica};
@@ -37,7 +38,7 @@ impl World {
     pub(super) fn rehearse_disaster(&mut self, id: NodeId) -> Result<(), Broken> {
         let replica = self.running(id).storage.replica();
         let is_intact = self.disk_state(id) == DiskState::Intact && replica.missing().is_none();
-        if !is_intact || !ReplicaStreams::are_on(replica) {
+        if !is_intact || !ReplicaStreams::are_on(replica) || !self.has_all_records(replica) {
             return Ok(());
         }
         if self.machines[&id].was_full && replica.way_back().is_err() {
@@ -45,6 +46,7 @@ impl World {
         }
         let committed_lsn = replica.commit_lsn().min(replica.log().durable_lsn());
         let is_catching_up = replica.log().durable_lsn() < replica.horizon_lsn();
+        let has_dropped = replica.log().first_lsn() > Lsn::FIRST;
         let disk = self.machines[&id].disk.after(PowerCut::KeepingAll);
         disk.set_free_bytes(None);
 
@@ -54,7 +56,8 @@ impl World {
         let due_recovery = self.due_recovery(id).filter(|recovery| *recovery != Recovery::Restore);
         let rolls_back = match due_recovery {
             Some(recovery) => recovery == Recovery::Rollback,
-            None => self.random.per_mille(ROLLBACK_PER_MILLE),
+            // No rollback goes before the local start.
+            None => self.random.per_mille(ROLLBACK_PER_MILLE) && !has_dropped,
         };
         let rollback_lsn = rolls_back.then_some(target_lsn);
         let failure = |text| Broken(format!("node {id}, alone from {rollback_lsn:?}: {text}"));
@@ -91,7 +94,9 @@ impl World {
         config.is_only_copy = true;
         config.fork_bytes_max = u64::MAX;
         let opened = Replica::open_on(Arc::new(disk.clone()), config);
-        Ok(opened.map_err(|error| error.to_string())?.0)
+        let (replica, _) = opened.map_err(|error| error.to_string())?;
+        self.attach_cold_store(&replica);
+        Ok(replica)
     }
 
     /// Begins a new lineage (SIM-DISASTERS-1). Returns false if the rollback is refused.
@@ -141,7 +146,7 @@ impl World {
             let open = self.check_transactions(&streams, end_lsn)?;
             self.transactional.report.recoveries_while_open += u64::from(open > 0);
         }
-        check_all_records(&streams).map(|()| end_lsn)
+        with_cold_access(ColdAccess::Wait, || check_all_records(&streams)).map(|()| end_lsn)
     }
 
     /// SIM-DISASTERS-3. Returns the LSN up to which the log certainly has the cluster's records.

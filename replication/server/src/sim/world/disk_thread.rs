@@ -141,6 +141,7 @@ impl World {
                 self.report.begun_anew += 1;
                 self.report.begun_anew_to_lead += u64::from(is_candidate);
                 self.check_producers(id)?;
+                self.check_installed_snapshot(id)?;
             }
             Done::Began(promise, _) => {
                 self.checker.handle_epoch_start(promise.epoch, promise.leader.incarnation);
@@ -205,6 +206,9 @@ impl World {
         let has_failed = matches!(result, Some(NodeEvent::ReadFailed { .. }));
         self.report.faults += u64::from(is_fault);
         self.trace(id, || format!("has looked up {lookup:?}, fails: {has_failed}"));
+        if let Some(NodeEvent::CheckpointFound { offer: Some(offer), .. }) = &result {
+            self.check_offer(id, offer)?;
+        }
         if let Lookup::SaveLineages(lineages) = lookup {
             self.machine_mut(id).lineages = lineages;
         }

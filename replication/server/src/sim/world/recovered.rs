@@ -1,6 +1,7 @@
 //! Checks the end of a run: whether the cluster has recovered, and what every node must have then.
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::cold::{ColdAccess, with_cold_access};
 use cairnlog_protocol::node_id::NodeId;
 
 use super::World;
@@ -62,7 +63,7 @@ impl World {
         for id in self.node_ids() {
             self.check_producers(id)?;
         }
-        self.check_streams()?;
+        with_cold_access(ColdAccess::Wait, || self.check_streams())?;
 
         for id in self.node_ids() {
             let storage = self.running(id).storage.clone();
@@ -70,12 +71,13 @@ impl World {
             if self.running(id).node().leads() {
                 self.checker.handle_new_leader(id, replica, DiskState::Intact)?;
             }
-            if !self.may_drop_segments() && replica.log().first_lsn() > Lsn::FIRST {
+            if !self.may_drop_segments() && replica.log().oldest_lsn() > Lsn::FIRST {
                 return Err(Broken(format!("node {id} has trimmed its log without retention")));
             }
             self.checker.check_final_log(id, replica)?;
             self.count_bundled_batches(replica)?;
         }
-        self.check_final_backup()
+        self.check_final_backup()?;
+        self.check_final_cold_records()
     }
 }

@@ -60,6 +60,8 @@ pub(super) enum Change {
     Transactional(Call),
     /// Turns compaction on, and erases what was dead at this LSN, which may be 0.
     Erase(Lsn),
+    /// Makes the log tiered. Its oldest record has this LSN.
+    Tier(Lsn),
     /// Adds a job if it gets this sequence number.
     Job(u64),
     /// Adds the result of a job, and commits the position after that job.
@@ -125,7 +127,8 @@ impl Change {
             | Change::SetLimit(..)
             | Change::DeleteStream(_)
             | Change::Transactional(_)
-            | Change::Erase(_) => Condition::None,
+            | Change::Erase(_)
+            | Change::Tier(_) => Condition::None,
         }
     }
 }
@@ -182,6 +185,7 @@ impl Request {
             Change::Transactional(call) => call.parts(&self.records),
             Change::Erase(Lsn::NONE) => vec![StreamAppend::to_log().compacting()],
             Change::Erase(end_lsn) => vec![StreamAppend::to_log().erasing(end_lsn)],
+            Change::Tier(oldest_lsn) => vec![StreamAppend::to_log().tiering(oldest_lsn)],
             Change::Job(job) => vec![with_records(JOBS).expecting(job)],
             Change::Result(job) => {
                 let commit = StreamAppend::to(JOBS).committing_from(WORKERS, job..job + 1);

@@ -322,9 +322,10 @@ fn first_record_lsn(request: &Request, acknowledgement: &Acknowledgement) -> Res
         {
             Ok(lsns.start)
         }
-        (Change::DeleteStream(_) | Change::SetLimit(..) | Change::Erase(_), Some(_)) => {
-            Ok(lsns.start)
-        }
+        (
+            Change::DeleteStream(_) | Change::SetLimit(..) | Change::Erase(_) | Change::Tier(_),
+            Some(_),
+        ) => Ok(lsns.start),
         (Change::Stream(_) | Change::LimitedStream(..) | Change::Keyed(_), Some(part))
             if lsns.contains(&part.last_lsn) =>
         {

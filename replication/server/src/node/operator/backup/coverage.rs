@@ -62,7 +62,8 @@ pub(super) struct Evidence<'a> {
     /// Whether the scrub's results predate this server's start, and no other leader renews them.
     /// A probe sees only a few objects, so damage from the downtime is not known yet.
     pub(super) awaits_listing: bool,
-    /// The oldest record of the log.
+    /// The oldest record on this node's disk. A tiered backup may begin after the log's
+    /// `oldest_lsn` and still be complete, because a prune cuts off only dead segments.
     pub(super) first_lsn: Lsn,
     pub(super) now_ms: u64,
 }

@@ -25,7 +25,7 @@ pub(super) struct Location {
 
 impl Location {
     /// The location of the cluster whose log 1 has this lineage.
-    fn find(url: &BackupUrl, lineage_id: u128) -> Result<Location, BackupError> {
+    pub(super) fn find(url: &BackupUrl, lineage_id: u128) -> Result<Location, BackupError> {
         let points = RestorePoints::read(url, STORE_RETRY_MAX)?;
         let mut older_folders = points.older_folders();
         if let Some(folder) = points.older_folder_of(lineage_id)? {

@@ -12,6 +12,7 @@ use super::ServerBackup;
 use super::coverage::{Doubt, Evidence, covered_lsns};
 use crate::events::{Event, EventKind};
 use crate::node::config::in_ms;
+use crate::node::operator::tiered_advice;
 
 impl ServerBackup {
     /// The state of the backup for the status report. `None` if no backup is configured.
@@ -92,6 +93,15 @@ impl ServerBackup {
         })
     }
 
+    /// Whether the last probe has found a lease that no node of this cluster holds, or none.
+    pub(in crate::node::operator) fn has_foreign_writer(&self) -> bool {
+        let state = self.state.lock();
+        let Some(findings) = &state.observations.findings else { return false };
+        let writer = findings.writer.clone();
+        drop(state);
+        writer.is_none_or(|writer| !self.is_writer_of_cluster(&writer))
+    }
+
     fn is_first_log_restorable(&self) -> bool {
         if self.context.log_number() == 1 {
             return self.is_restorable();
@@ -116,6 +126,11 @@ impl ServerBackup {
             None if backup.state_because.is_some() => Some(0),
             _ => Some(backup.end_lsn),
         }
+    }
+
+    /// Whether the backup belongs to another lineage, which has not replaced this one.
+    pub(in crate::node::operator) fn is_guest(&self) -> bool {
+        self.state.lock().observations.is_guest
     }
 
     /// A message for operators while a prune takes too long.
@@ -146,6 +161,7 @@ impl ServerBackup {
         prune_error: Option<String>,
     ) {
         self.jobs().record_round(Job::Backup, &result);
+        let is_tiered = self.storage.replica().log().tiering().is_some();
         let mut state = self.state.lock();
         let was_failing = state.error.take().is_some();
         state.error = match result {
@@ -158,7 +174,8 @@ impl ServerBackup {
         };
         let event = match &state.error {
             Some(error) if !was_failing => {
-                Event::new(EventKind::BackupFails).text("reason", error.clone())
+                let reason = if is_tiered { tiered_advice::correct(error) } else { error.clone() };
+                Event::new(EventKind::BackupFails).text("reason", reason)
             }
             None if was_failing => Event::new(EventKind::BackupWorks),
             _ => return,

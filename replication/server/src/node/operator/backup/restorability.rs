@@ -24,12 +24,17 @@ pub(super) struct Observations {
     pub(super) intact_at: Option<Instant>,
     /// Why the manifest is of no use, until a probe succeeds.
     pub(super) broken_because: Option<String>,
+    /// Whether that reason is that another lineage owns the backup.
+    pub(super) is_guest: bool,
     /// Set while a restore would use another folder than the one that this cluster writes.
     pub(super) hidden_because: Option<String>,
     /// The URLs of the older folders that the last probe has found, newest first.
     pub(super) older_folders: Vec<String>,
     /// Why the store cannot be read, until a probe succeeds.
     unreachable_because: Option<String>,
+    /// Why the backup may be of no use although it is not known to be broken, until the next probe
+    /// succeeds.
+    doubtful_because: Option<String>,
 }
 
 /// The fields of the status that say what can be restored.
@@ -49,28 +54,47 @@ pub(super) fn proves_broken(error: &BackupError) -> bool {
             | BackupError::AnotherLog(_)
             | BackupError::AnotherLineage
             | BackupError::Replaced
+            | BackupError::ColdRecords
             | BackupError::Diverged(_)
     )
 }
 
 impl Observations {
     pub(super) fn record_findings(&mut self, findings: Findings) {
+        self.doubtful_because = findings.missing.as_deref().map(absence_of);
         self.findings = Some(findings);
         self.broken_because = None;
+        self.is_guest = false;
         self.unreachable_because = None;
     }
 
     /// Takes the error of a probe, or one of a step that no probe follows.
     pub(super) fn record_error(&mut self, error: &BackupError) {
         self.intact_at = None;
+        if matches!(error, BackupError::Store(error) if !error.may_pass()) {
+            self.doubtful_because = Some(error.to_string());
+        }
         match error {
-            _ if proves_broken(error) => self.broken_because = Some(error.to_string()),
+            _ if proves_broken(error) => {
+                self.broken_because = Some(error.to_string());
+                self.is_guest = matches!(error, BackupError::AnotherLineage);
+            }
             BackupError::Store(_) | BackupError::Manifest(_) => {
                 self.unreachable_because = Some(error.to_string());
             }
             BackupError::Missing => self.unreachable_because = None,
             _ => {}
         }
+    }
+
+    /// Takes an object that a follower has missed. Its network disk may only lag.
+    pub(super) fn record_unconfirmed_absence(&mut self, name: &str) {
+        self.doubtful_because = Some(absence_of(name));
+    }
+
+    /// Set while the store refuses access, or an object seems to be missing.
+    pub(super) fn doubt(&self) -> Option<&str> {
+        self.doubtful_because.as_deref()
     }
 
     /// The name of an object that the manifest lists, but the last probe did not find.
@@ -118,6 +142,10 @@ impl Observations {
         };
         Assessment { state, because: because.map(str::to_owned), period }
     }
+}
+
+fn absence_of(name: &str) -> String {
+    format!("the object {name} is missing")
 }
 
 /// The range of LSNs and times to which the log can be restored. `None` if there is none.

@@ -60,6 +60,10 @@ impl Source for ServerSource {
         Ok(server_source_state(self.storage()?.served(), now_ms))
     }
 
+    fn is_tiered(&self) -> bool {
+        self.storage().is_ok_and(|storage| storage.replica().log().tiering().is_some())
+    }
+
     fn now_ms(&self) -> u64 {
         let log = self.log.upgrade();
         log.map_or_else(cairnlog_datadir::wall_clock::now_ms, |log| {

@@ -64,6 +64,7 @@ impl Watcher {
             let mut state = log.backup.state.lock();
             state.copied.end_lsn = Lsn::new(noted.end_lsn);
             state.copied.last_ms = noted.last_ms;
+            state.archive.end_lsn = Lsn::new(noted.archived_lsn);
             state.noted_complete_ms = Some(noted.complete_ms);
             let because = "it was broken before this node restarted, and has not been read since";
             state.observations.broken_because = noted.is_broken.then(|| because.to_owned());
@@ -153,9 +154,12 @@ impl BackupThread {
         match result {
             Ok(mut findings) => {
                 let intact_at = findings.missing.is_none().then(Instant::now);
-                findings.missing.take_if(|_| !trusts_absence);
+                let unconfirmed = findings.missing.take_if(|_| !trusts_absence);
                 self.watcher.has_led = leads;
                 self.record_findings(&log, findings, intact_at);
+                if let Some(name) = unconfirmed {
+                    log.backup.state.lock().observations.record_unconfirmed_absence(&name);
+                }
             }
             Err(BackupError::Missing) if has_backup => {
                 log.backup.state.lock().observations.record_error(&BackupError::Gone);
@@ -243,6 +247,7 @@ impl ServerBackup {
             last_ms: state.copied.last_ms,
             complete_ms: state.complete_ms(),
             is_broken: state.assess().state == Some(Restorability::Broken),
+            archived_lsn: state.archive.end_lsn.get(),
         }
     }
 }

@@ -1,0 +1,149 @@
+//! Cold records give the same results as local ones.
+
+use std::sync::Arc;
+
+use cairnlog_backup::{ColdCache, read_manifest};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::cold::ColdAccess;
+use cairnlog_engine::sim::PowerCut;
+use cairnlog_engine::streams::StreamAppend;
+
+use super::node::{Node, config, corrupt, creating, files_of, set_index};
+use super::query::{Query, unpruned_queries_of};
+use super::twins::Twins;
+use crate::backup_compaction::prune_all;
+
+/// A cache of this size has space for one whole segment.
+const ONE_OBJECT_BYTES: usize = 64 << 10;
+
+fn all_queries(twins: &Twins, stride: usize) -> Vec<Query> {
+    [twins.queries(stride), unpruned_queries_of(&twins.whole, stride)].concat()
+}
+
+#[test]
+fn a_cold_record_is_read_like_a_local_one() {
+    let twins = Twins::after_rounds(1, 2);
+    assert_eq!(twins.tiered.log().oldest_lsn(), Lsn::FIRST);
+    twins.assert_same(&all_queries(&twins, 3), ColdAccess::Wait);
+}
+
+#[test]
+fn a_cache_of_one_object_suffices() {
+    let twins = Twins::after_rounds(2, 2);
+    let cache = ColdCache::without_threads(ONE_OBJECT_BYTES);
+    twins.tiered.connect_with(Arc::clone(&cache), twins.tiered.store());
+    twins.assert_same(&all_queries(&twins, 31), ColdAccess::Wait);
+    let stats = cache.stats();
+    let objects = files_of(&twins.tiered.memory, "segments/").len() as u64;
+    assert!(stats.downloads > objects && stats.failures == 0, "{stats:?}");
+    assert!(stats.cached_bytes <= 2 * ONE_OBJECT_BYTES as u64, "{stats:?}");
+}
+
+#[test]
+fn a_reader_goes_on_after_each_download() {
+    let twins = Twins::after_rounds(3, 2);
+    for query in all_queries(&twins, 61) {
+        let cache = ColdCache::new(ColdCache::BYTES_DEFAULT, Box::new(|| ()));
+        twins.tiered.connect_with(cache, twins.tiered.store());
+        twins.assert_same(&[query], ColdAccess::Load);
+    }
+}
+
+/// The reader knows the manifest from before the prune, and has only the first object.
+#[test]
+fn a_reader_follows_a_prune() {
+    let twins = Twins::empty(7);
+    for _ in 0..4 {
+        twins.append(&creating("s/kept").record("between dead records"));
+        twins.each(|node| node.fill("dead", 1));
+    }
+    twins.append(&StreamAppend::to("dead").deleting());
+    twins.drop_all();
+    let read = |records_max| Query::Read { stream: "s/kept".to_owned(), sequence: 0, records_max };
+    twins.assert_same(&[read(1)], ColdAccess::Wait);
+    assert!(prune_all(&*twins.tiered.memory).unwrap().compacted_objects >= 3);
+    twins.assert_same(&[read(4)], ColdAccess::Wait);
+}
+
+/// Prunes after each round, and compares with the index in each state. A reader keeps the manifest
+/// that it has read before the prune.
+fn compare_through_prunes(seed: u64, rounds: usize, stride: usize) {
+    let mut twins = Twins::after_rounds(seed, 1);
+    let memory = Arc::clone(&twins.tiered.memory);
+    for _ in 0..rounds {
+        twins.round();
+        twins.assert_same(&[Query::Merged], ColdAccess::Wait);
+        twins.drop_all();
+        let stale = files_of(&memory, "index/");
+        assert!(!stale.is_empty());
+        prune_all(&*memory).unwrap();
+        twins.assert_same(&twins.queries(stride), ColdAccess::Wait);
+
+        let intact = files_of(&memory, "index/");
+        for state in ["stale", "corrupt", "missing", "intact"] {
+            println!("the index is {state}");
+            match state {
+                "stale" => set_index(&memory, &stale),
+                "corrupt" => corrupt(&*memory, &stale[0].0),
+                "missing" => set_index(&memory, &[]),
+                _ => set_index(&memory, &intact),
+            }
+            twins.tiered.connect(twins.tiered.store());
+            twins.assert_same(&twins.queries(stride), ColdAccess::Wait);
+        }
+    }
+    let span = read_manifest(&*memory).unwrap().spans.remove(0);
+    assert!(span.horizon_lsn() > Lsn::NONE, "no object is compacted");
+}
+
+#[test]
+fn no_prune_and_no_state_of_the_index_changes_a_cold_read() {
+    compare_through_prunes(4, 1, 23);
+}
+
+#[test]
+#[ignore = "long"]
+fn twins_agree_at_every_offset() {
+    for seed in 10..13 {
+        let twins = Twins::after_rounds(seed, 5);
+        twins.assert_same(&all_queries(&twins, 1), ColdAccess::Wait);
+        compare_through_prunes(seed, 4, 1);
+    }
+}
+
+/// The records of the quiet stream are more than one file of the index apart.
+#[test]
+fn a_quiet_stream_is_found_through_the_pages_of_the_manifest() {
+    let twins = Twins::empty(5);
+    for value in ["one", "two", "three"] {
+        twins.append(&creating("s/quiet").record(value));
+        twins.each(|node| node.disk.pass_ms(1000));
+        if value != "three" {
+            for _ in 0..18 {
+                twins.each(|node| node.fill("busy", 1));
+                twins.tiered.copy();
+            }
+        }
+    }
+    twins.drop_all();
+    twins.tiered.copy();
+    assert!(!files_of(&twins.tiered.memory, "pages/").is_empty());
+
+    let cache = ColdCache::without_threads(ColdCache::BYTES_DEFAULT);
+    twins.tiered.connect_with(Arc::clone(&cache), twins.tiered.store());
+    let read = Query::Read { stream: "s/quiet".to_owned(), sequence: 0, records_max: usize::MAX };
+    twins.assert_same(&[read], ColdAccess::Wait);
+    let objects = files_of(&twins.tiered.memory, "segments/").len() as u64;
+    assert!(cache.stats().downloads < objects / 2, "{:?} for {objects} objects", cache.stats());
+    twins.assert_same(&all_queries(&twins, 17), ColdAccess::Wait);
+}
+
+#[test]
+fn a_restart_forgets_no_cold_record() {
+    let mut twins = Twins::after_rounds(6, 1);
+    let cold_lsns = twins.tiered.log().cold_lsns();
+    let disk = twins.tiered.disk.after(PowerCut::LosingAll);
+    twins.tiered = Node::open(disk, config(), Arc::clone(&twins.tiered.memory));
+    assert_eq!(twins.tiered.log().cold_lsns(), cold_lsns);
+    twins.assert_same(&all_queries(&twins, 11), ColdAccess::Wait);
+}

@@ -1,0 +1,98 @@
+//! Mutations of the rules that keep the backup of a tiered log whole.
+
+use super::Mutation;
+
+pub(super) const BACKUP_TIERING: &[Mutation] = &[
+    Mutation {
+        what: "tiering: the first tiered checkpoint waits for an hour",
+        edits: &[("backup/src/copy.rs", "|| awaits_tiering ||", "|| (awaits_tiering && false) ||")],
+        test: "all::only_the_first_tiered_checkpoint_is_copied_at_once",
+    },
+    Mutation {
+        what: "tiering: a tiered backup gets a second span",
+        edits: &[(
+            "backup/src/copy.rs",
+            "if manifest.is_tiered() {",
+            "if manifest.is_tiered() && false {",
+        )],
+        test: "all::a_tiered_backup_gets_no_second_span",
+    },
+    Mutation {
+        what: "tiering: a log with cold records begins a backup",
+        edits: &[(
+            "backup/src/copy/tiering.rs",
+            "tiering.oldest_lsn < start_lsn",
+            "tiering.oldest_lsn > start_lsn",
+        )],
+        test: "all::a_log_with_cold_records_begins_no_backup",
+    },
+    Mutation {
+        what: "tiering: a tiered checkpoint has the start of a node",
+        edits: &[(
+            "backup/src/copy/checkpoints.rs",
+            "tiering.oldest_lsn.max(span_lsn)",
+            "tiering.oldest_lsn.max(span_lsn).max(first_lsn)",
+        )],
+        test: "all::a_restore_has_the_cold_records",
+    },
+    Mutation {
+        what: "tiering: a prune of a tiered backup trusts the stored start",
+        edits: &[(
+            "backup/src/prune.rs",
+            "&& limited.first_lsn.is_some()",
+            "&& limited.first_lsn.is_some() && false",
+        )],
+        test: "all::the_front_ends_at_what_lives",
+    },
+    Mutation {
+        what: "tiering: an erasure in a tiered backup trusts the stored start",
+        edits: &[(
+            "backup/src/erase.rs",
+            "if manifest.is_tiered() {",
+            "if manifest.is_tiered() && false {",
+        )],
+        test: "all::an_erasure_cuts_only_the_dead_front",
+    },
+    Mutation {
+        what: "tiering: the dead front has live records",
+        edits: &[(
+            "backup/src/front.rs",
+            "live.has_any(stream_id, sequences)",
+            "live.has_any(stream_id, sequences) && false",
+        )],
+        test: "all::the_front_ends_at_what_lives",
+    },
+    Mutation {
+        what: "tiering: the dead front has records without a stream",
+        edits: &[("backup/src/front.rs", "!contents.has_plain_record() && ", "")],
+        test: "all::the_front_ends_at_what_lives",
+    },
+    Mutation {
+        what: "tiering: the dead front passes a consumer",
+        edits: &[("backup/src/front.rs", "lsns.end.min(", "lsns.end.max(")],
+        test: "all::the_front_ends_at_what_lives",
+    },
+    Mutation {
+        what: "tiering: an unreadable object counts as dead",
+        edits: &[("backup/src/front.rs", "contents.is_some_and(", "contents.is_none_or(")],
+        test: "all::an_unknown_object_ends_the_front",
+    },
+    Mutation {
+        what: "tiering: a tiered backup is cut without a check",
+        edits: &[(
+            "backup/src/prune.rs",
+            "if is_tiered && round.is_none() {",
+            "if is_tiered && round.is_none() && false {",
+        )],
+        test: "all::a_tiered_backup_is_not_cut_without_a_check",
+    },
+    Mutation {
+        what: "tiering: a full tiered backup deletes listed objects",
+        edits: &[(
+            "backup/src/free_space.rs",
+            "if self.planned.outline.sparse.is_tiered() {",
+            "if false {",
+        )],
+        test: "all::a_full_tiered_backup_keeps_all_that_it_lists",
+    },
+];
