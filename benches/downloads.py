@@ -10,11 +10,9 @@ import base64
 import contextlib
 import json
 import os
-import socket
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -25,6 +23,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "cli/tests/programs/dr
 from bucket import PORT, URL, Bucket, free_port
 from cluster import attempt, run, wait_while
 from confluent_kafka import KafkaError, Message, Producer
+from relay import Relay
 
 TOPIC = "clicks"
 # Base64 makes a value of 1 KiB, which compresses to about this length again.
@@ -37,50 +36,17 @@ QUIET_SECONDS = 15
 PATIENCE_SECONDS = 3600
 
 
-class Meter:
-    """A relay to MinIO that counts the bytes of the responses."""
-
-    def __init__(self) -> None:
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.variables = os.environ | {"AWS_ENDPOINT_URL": f"http://127.0.0.1:{self.listener.getsockname()[1]}"}
-        self.lock = threading.Lock()
-        self.downloaded = 0
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self) -> None:
-        while True:
-            threading.Thread(target=self.relay, args=(self.listener.accept()[0],), daemon=True).start()
-
-    def relay(self, client: socket.socket) -> None:
-        with client, socket.create_connection(("127.0.0.1", PORT)) as store:
-            upload = threading.Thread(target=self.forward, args=(client, store, False), daemon=True)
-            upload.start()
-            self.forward(store, client, True)
-            upload.join()
-
-    def forward(self, source: socket.socket, target: socket.socket, counts: bool) -> None:
-        with contextlib.suppress(OSError):
-            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := source.recv(1 << 20):
-                if counts:
-                    with self.lock:
-                        self.downloaded += len(data)
-                target.sendall(data)
-        with contextlib.suppress(OSError):
-            target.shutdown(socket.SHUT_RDWR)
-
-
 class Server:
     def __init__(self, program: Path) -> None:
         self.program = program
         self.address, self.kafka = (f"127.0.0.1:{free_port()}" for _ in range(2))
-        self.meter = Meter()
+        self.relay = Relay(PORT)
 
     @contextlib.contextmanager
     def running(self, folder: Path) -> Iterator[None]:
         command = [str(self.program), "serve", "--dir", str(folder / "log"), "--backup-to", URL, "--log-level", "warn"]
         command += ["--listen", self.address, "--kafka", self.kafka, "--http", "127.0.0.1:0"]
-        with subprocess.Popen(command, env=self.meter.variables, stdout=subprocess.DEVNULL) as process:
+        with subprocess.Popen(command, env=os.environ | self.relay.variables, stdout=subprocess.DEVNULL) as process:
             try:
                 wait_while(lambda: attempt(*self.client("topic", "create", TOPIC, "--partitions", "6")).returncode)
                 yield
@@ -94,10 +60,10 @@ class Server:
         """The server reads each new object back, which is no part of an erasure."""
 
         def obstacle() -> str:
-            before = self.meter.downloaded
+            before = self.relay.downloaded
             time.sleep(QUIET_SECONDS)
             status = json.loads(run(*self.client("status", "--format", "json")))
-            is_quiet = status["backup"]["end_lsn"] == status["end_lsn"] and self.meter.downloaded - before < 1e6
+            is_quiet = status["backup"]["end_lsn"] == status["end_lsn"] and self.relay.downloaded - before < 1e6
             return "" if is_quiet else f"the backup is busy: {status['backup']}"
 
         wait_while(obstacle, PATIENCE_SECONDS)
@@ -105,10 +71,10 @@ class Server:
     def erase(self, key: str) -> int:
         """Returns the downloaded bytes."""
         self.wait_until_quiet()
-        before = self.meter.downloaded
+        before = self.relay.downloaded
         command = self.client("topic", "erase", TOPIC, "--key", key, "--confirm", "--timeout", str(PATIENCE_SECONDS))
         subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
-        return self.meter.downloaded - before
+        return self.relay.downloaded - before
 
 
 def produce(server: Server, records_per_hundredth: int) -> list[str]:
@@ -144,11 +110,11 @@ def produce(server: Server, records_per_hundredth: int) -> list[str]:
 
 def read_period(program: Path, since: str, until: str, expected_records: int) -> int:
     """Returns the downloaded bytes."""
-    meter = Meter()
+    relay = Relay(PORT)
     command = [str(program), "read", "--backup", URL, "--topic", TOPIC, "--since", since, "--until", until]
-    records = subprocess.run(command, env=meter.variables, stdout=subprocess.PIPE, check=True).stdout.count(b"\n")
+    records = subprocess.run(command, env=os.environ | relay.variables, stdout=subprocess.PIPE, check=True).stdout.count(b"\n")
     assert records == expected_records, f"the period has {records} records instead of {expected_records}"
-    return meter.downloaded
+    return relay.downloaded
 
 
 def measure(server: Server, bucket: Bucket, gigabytes: float) -> bool:

@@ -36,7 +36,7 @@ record Access(String brokers, Path authority, String token) {
 
     KafkaConsumer<byte[], byte[]> consumer(String id, Map<String, Object> more) {
         var settings = settings(id, more);
-        settings.put("auto.offset.reset", "earliest");
+        settings.putIfAbsent("auto.offset.reset", "earliest");
         return new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer());
     }
 

@@ -16,6 +16,7 @@ import org.apache.kafka.clients.admin.CreateTopicsOptions;
 import org.apache.kafka.clients.admin.DescribeTopicsOptions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
+import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.RetriableException;
 
@@ -23,6 +24,7 @@ final class SideLoad {
     private static final short REPLICAS = 3;
     private static final int SET_UP_MILLIS_MAX = 180_000;
     private static final int QUESTION_MILLIS_MAX = 3_000;
+    private static final int FROM_THE_OLDEST = -1;
 
     private final Access access;
     private final Admin admin;
@@ -44,6 +46,9 @@ final class SideLoad {
         switch (command.text("command")) {
             case "create" -> create(command);
             case "replay" -> startReplays(command);
+            case "read-all" -> {
+                return new WholeRead(command).run(access);
+            }
             case "slow" -> new SlowConsumers(access, admin, command.text("topic"), command.endNanos(), slowBytes)
                     .start(command.number("consumers"));
             case "wide" -> startWide(command);
@@ -114,13 +119,23 @@ final class SideLoad {
         long endNanos = command.endNanos();
         var shares = Access.partitions(command.text("topic"), command.number("partitions")).stream()
                 .collect(Collectors.groupingBy(partition -> partition.partition() % consumers));
-        shares.forEach((index, share) -> Commands.inBackground(() -> replay("replay-" + index, share, recordNanos, endNanos)));
+        int behind = command.words().containsKey("behind") ? command.number("behind") : FROM_THE_OLDEST;
+        shares.forEach((index, share) -> Commands.inBackground(() -> replay("replay-" + index, share, behind, recordNanos, endNanos)));
     }
 
-    /** Each pass reads from the oldest record to the first one that is newer than the pass. */
-    private void replay(String id, List<TopicPartition> share, long recordNanos, long endNanos) {
+    private static void rewind(KafkaConsumer<?, ?> consumer, List<TopicPartition> share, int behind) {
+        if (behind == FROM_THE_OLDEST) {
+            consumer.seekToBeginning(share);
+        } else {
+            consumer.endOffsets(share).forEach((partition, end) -> consumer.seek(partition, Math.max(0, end - behind)));
+        }
+    }
+
+    /** Each pass begins `behind` records before the end of each partition, and ends at the first record that is newer than the pass. */
+    private void replay(String id, List<TopicPartition> share, int behind, long recordNanos, long endNanos) {
         try (var consumer = access.consumer(id, Map.of())) {
             consumer.assign(share);
+            rewind(consumer, share, behind);
             long passMillis = System.currentTimeMillis();
             long dueNanos = System.nanoTime();
             while (System.nanoTime() < endNanos) {
@@ -134,7 +149,7 @@ final class SideLoad {
                 }
                 replayed.add(records.count());
                 if (newestMillis > passMillis) {
-                    consumer.seekToBeginning(share);
+                    rewind(consumer, share, behind);
                     passMillis = System.currentTimeMillis();
                 }
                 dueNanos += records.count() * recordNanos;

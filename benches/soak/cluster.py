@@ -153,24 +153,21 @@ def leader_among(known: dict[int, Status]) -> Status | None:
 
 class Cairnlog(Cluster):
     def start_all(self) -> None:
+        self.start_store()
+        super().start_all()
+
+    def start_store(self) -> None:
         (self.folder / "store").mkdir()
-        self.environment.update(
-            PYTHONPATH=str(Path(__file__).parent.parent),
-            AWS_ENDPOINT_URL=f"http://127.0.0.1:{store.PORT}",
-            AWS_ACCESS_KEY_ID="soak",
-            AWS_SECRET_ACCESS_KEY="soak",
-            AWS_EC2_METADATA_DISABLED="true",
-        )
+        self.environment.update(store.VARIABLES, PYTHONPATH=str(Path(__file__).parent.parent))
         self.spawn("store", [sys.executable, "-B", "-m", store.__name__, f"{self.folder}/store"])
         wait_until("the store listens", lambda: listens(store.PORT))
-        super().start_all()
 
     def directory(self, node: int) -> Path:
         return self.folder / f"log-{node}"
 
-    def set_up(self, node: int) -> list[str]:
-        """The settings are those of cli/docs/run/production.md, and `undo_seconds`."""
-        settings = {
+    def settings(self, node: int) -> dict[str, object]:
+        """Those of cli/docs/run/production.md, and `undo_seconds`."""
+        return {
             "node_id": node,
             "peer": [f"{peer}=127.0.0.1:2740{peer}" for peer in NODES],
             "dir": str(self.directory(node)),
@@ -182,8 +179,13 @@ class Cairnlog(Cluster):
             "backup_keep_for": f"{self.form.backup_period}s",
             "undo_seconds": f"{self.form.undo_window}s",
         }
-        file = self.folder / f"serve-{node}.toml"
-        file.write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in settings.items()))
+
+    def settings_file(self, node: int) -> Path:
+        return self.folder / f"serve-{node}.toml"
+
+    def set_up(self, node: int) -> list[str]:
+        file = self.settings_file(node)
+        file.write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in self.settings(node).items()))
         return [self.program, "serve", "--config", str(file)]
 
     def is_ready(self, node: int) -> bool:

@@ -13,10 +13,17 @@ from email.utils import formatdate
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import BinaryIO
 from urllib.parse import parse_qsl, unquote, urlsplit
 from xml.sax.saxutils import escape
 
 PORT = 27490
+VARIABLES = {
+    "AWS_ENDPOINT_URL": f"http://127.0.0.1:{PORT}",
+    "AWS_ACCESS_KEY_ID": "soak",
+    "AWS_SECRET_ACCESS_KEY": "soak",
+    "AWS_EC2_METADATA_DISABLED": "true",
+}
 LATENCY_SECONDS = 0.1
 PIECE_BYTES = 1 << 20
 PAGE_ENTRIES = 1000
@@ -62,16 +69,25 @@ class Bucket:
         if old:
             old.file.unlink()
 
+    def open(self, key: str) -> tuple[Object, BinaryIO] | None:
+        with self.lock:
+            found = self.objects.get(key)
+            return (found, found.file.open("rb")) if found else None
+
+    def candidates(self, prefix: str, after: str) -> dict[str, Object]:
+        """At least the objects for one page of a listing, and one more."""
+        with self.lock:
+            return dict(self.objects)
+
     def listing(self, query: dict[str, str]) -> str:
         """The response to ListObjectsV2."""
         prefix, delimiter = query.get("prefix", ""), query.get("delimiter")
-        entries: dict[str, Object | None] = {}
-        with self.lock:
-            for key, found in self.objects.items():
-                if key.startswith(prefix):
-                    end = key.find(delimiter, len(prefix)) if delimiter else -1
-                    entries[key if end < 0 else key[: end + 1]] = found if end < 0 else None
         after = query.get("continuation-token") or query.get("start-after", "")
+        entries: dict[str, Object | None] = {}
+        for key, found in self.candidates(prefix, after).items():
+            if key.startswith(prefix):
+                end = key.find(delimiter, len(prefix)) if delimiter else -1
+                entries[key if end < 0 else key[: end + 1]] = found if end < 0 else None
         names = sorted(name for name in entries if name > after)
         page = names[: min(PAGE_ENTRIES, int(query.get("max-keys", PAGE_ENTRIES)))]
         parts = [
@@ -136,12 +152,10 @@ class Handler(BaseHTTPRequestHandler):
             self.wfile.write(body)
 
     def send_object(self) -> None:
-        with self.bucket.lock:
-            found = self.bucket.objects.get(self.key)
-            file = found.file.open("rb") if found else None
-        if not found or not file:
+        if not (opened := self.bucket.open(self.key)):
             self.respond(HTTPStatus.NOT_FOUND)
             return
+        found, file = opened
         with file:
             status, start, end = HTTPStatus.OK, 0, found.size
             headers = {"ETag": found.tag, "Last-Modified": formatdate(found.written, usegmt=True)}
