@@ -125,7 +125,8 @@ impl ColdReader {
     }
 
     fn download(&self, object: &Object) -> Job {
-        let (store, catalog) = (Arc::clone(&self.store), Arc::clone(&self.catalog));
+        let store = Arc::clone(&self.store);
+        let catalog = Arc::clone(&self.catalog);
         let object = object.clone();
         Box::new(move || {
             let content = read_intact(&*store, object.to_ref());

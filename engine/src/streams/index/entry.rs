@@ -114,7 +114,8 @@ impl Deref for BatchEntry {
 impl BatchEntry {
     /// Makes readers read the whole batch, in which a stream begins with the record `sequence`.
     pub(in crate::streams) fn whole(stream_id: Lsn, sequence: u64, batch: &BatchHeader) -> Self {
-        let (stream_id, lsn) = (stream_id.get(), batch.base_lsn.get());
+        let stream_id = stream_id.get();
+        let lsn = batch.base_lsn.get();
         let entry = Entry { stream_id, sequence, lsn, offset: batch.offset };
         BatchEntry { entry, runs: vec![RunPlace::default()] }
     }

@@ -344,7 +344,9 @@ impl Shelf {
         name: Name,
         job: impl FnOnce() -> Job,
     ) -> Result<Arc<T>, ColdError> {
-        let (cache, key, access) = (&self.cache, self.key(name), ColdAccess::current());
+        let cache = &self.cache;
+        let key = self.key(name);
+        let access = ColdAccess::current();
         let mut state = cache.state.lock();
         if let Some(value) = state.touch(key) {
             return Ok(typed(value));
@@ -381,7 +383,8 @@ impl Shelf {
 
     /// Starts a download that nobody waits for yet, if a thread and the space for it are free.
     pub(super) fn load_ahead(&self, name: Name, bytes: usize, job: impl FnOnce() -> Job) {
-        let (cache, key) = (&self.cache, self.key(name));
+        let cache = &self.cache;
+        let key = self.key(name);
         let mut state = cache.state.lock();
         state.ahead.retain(|_, (time, _)| time.elapsed() < AHEAD_TIME);
         let ahead_bytes: usize = state.ahead.values().map(|(_, bytes)| bytes).sum();

@@ -6,7 +6,7 @@
 //! only a few do that at a time ([`ColdReads::search`]).
 //!
 //! Invariant COLDREADS-1. A request that waits for the backup holds no permit that a live read
-//! needs. Test: `a_failing_store_stops_only_cold_reads` in tests/backup_server/tiering.rs.
+//! needs. Test: `an_outage_of_the_store_fails_only_cold_reads` in cli/tests/kafka/tiering.rs.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

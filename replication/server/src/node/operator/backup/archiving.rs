@@ -209,7 +209,8 @@ impl ArchivingThread {
         let open = || -> Result<Arc<dyn Store>, BackupError> {
             Ok(Arc::new(LogStore::new(open_store(&folder, STORE_RETRY_MAX)?, number)))
         };
-        let (for_reads, own) = (open()?, open()?);
+        let for_reads = open()?;
+        let own = open()?;
 
         let log = self.source.required_log()?;
         log.cold.open(&log, for_reads);
