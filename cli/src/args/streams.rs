@@ -153,6 +153,7 @@ pub(crate) enum StreamCommand {
     /// Make streams usable again after a repair has marked records as lost.
     ///
     /// Streams that were deleted may reappear, and other streams may lack records.
+    /// All stored tokens are suspended until `cairnlog token resume --confirm`.
     #[command(verbatim_doc_comment)]
     AcceptLoss(Target),
 }

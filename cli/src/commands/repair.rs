@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use super::confirmation::end_preview;
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
-use super::stored_tokens::{suspend_after_loss, suspend_before_loss};
+use super::stored_tokens::{keep_suspended, suspend_after_loss, suspend_before_loss};
 use super::verify::verdict_as_json;
 use crate::args::RepairArgs;
 use crate::exit::{Context, Exit, Failure, may_be_copy};
@@ -39,8 +39,10 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
 
     let other_members = count_other_members(directory)?;
     let report = run_repair(args, directory, other_members)?;
-    if report.is_done && loses_records(&report) {
+    if report.is_done && may_lose_end(args, &report, other_members.unwrap_or(0)) {
         suspend_after_loss(directory)?;
+    } else if report.is_done && loses_records(&report) {
+        keep_suspended(directory)?;
     }
     // The superblock was unreadable for the count of members, but readable for the plan.
     if other_members.is_none() && report.verdict.is_some() {
@@ -120,8 +122,11 @@ fn run_repair(
         let may_run = are_members_known
             && replicas_to_ask(args, plan, others) == 0
             && plan.missing_bytes == 0;
-        if may_run && loses_records(plan) {
+        if may_run && may_lose_end(args, plan, others) {
             suspend_before_loss(directory);
+        } else if may_run && loses_records(plan) {
+            // In case the repair is interrupted. The call after it reports a failure.
+            let _ = keep_suspended(directory);
         }
         may_run
     };
@@ -149,6 +154,12 @@ fn run_repair(
 /// The number of other replicas that may still have the records that a plan loses.
 fn replicas_to_ask(args: &RepairArgs, plan: &RepairReport, other_members: usize) -> usize {
     if loses_records(plan) && !args.alone { other_members } else { 0 }
+}
+
+/// Whether the newest records may be gone for good. Unlike a lost range, that leaves no trace in
+/// the log.
+fn may_lose_end(args: &RepairArgs, plan: &RepairReport, other_members: usize) -> bool {
+    plan.may_lack_end && (other_members == 0 || args.alone)
 }
 
 /// Whether the plan loses records that another replica may have.

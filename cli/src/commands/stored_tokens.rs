@@ -53,19 +53,19 @@ pub(super) fn resume(directory: &Path) -> Result<(), Failure> {
     token_marks::request_resumption(directory, lineage_id).context(directory.display())
 }
 
-/// Undoes the [`resume`] of an earlier run (RECOVER-1).
+/// Undoes the [`resume`] of an earlier `recover` (RECOVER-1).
 pub(super) fn keep_suspended(directory: &Path) -> Result<(), Failure> {
     token_marks::withdraw_resumption(directory).context(directory.display())
 }
 
-/// Covers a repair that is interrupted after it has lost records: its next run may find no loss. A
+/// Covers a repair that is interrupted after it has lost the end: its next run may find no loss. A
 /// failure must not prevent the repair, and [`suspend_after_loss`] reports it if it matters.
 pub(super) fn suspend_before_loss(directory: &Path) {
     let _ = token_marks::request_suspension(directory);
 }
 
-/// Makes the server of `directory` suspend the tokens, because a revocation may be among the lost
-/// records. Leaves no mark beside a log without tokens.
+/// Makes the server of `directory` suspend the tokens, because the lost end of its log may have had
+/// a revocation. Leaves no mark beside a log without tokens.
 pub(super) fn suspend_after_loss(directory: &Path) -> Result<(), Failure> {
     let may_have_tokens = match names_in(directory) {
         Some(names) => !names.is_empty(),

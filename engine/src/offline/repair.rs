@@ -192,6 +192,9 @@ pub struct RepairReport {
     /// Whether the streams cannot be opened even after the steps: old records were dropped or
     /// compacted, and no checkpoint after them is usable. Only a backup or another replica helps.
     pub are_streams_lost: bool,
+    /// Whether the log has streams, and may lack its newest records without a lost range that
+    /// shows it.
+    pub may_lack_end: bool,
     /// Whether the disk has space for copies of the files that are replaced. If not, the repair
     /// overwrites them.
     pub keeps_originals: bool,

@@ -120,7 +120,7 @@ pub mod server {
     pub use super::duration_text::{format_ms, format_seconds};
     pub use super::error::{Prerequisite, TransactionFault};
     pub use super::key_erasure::{KeyFinder, KeyRemoval, KeySearch, KeyStep};
-    pub use super::names::is_server_stream;
+    pub use super::names::{LOSS_NOTE, STORED_TOKENS_PREFIX, TEXT_NOTE, is_server_stream};
     pub use super::operation::transaction::{ProducerEpoch, TransactionOutcome};
     pub use super::queries::changes::StreamChange;
     pub use super::queries::consumers::ScannedConsumer;

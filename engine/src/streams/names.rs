@@ -10,6 +10,15 @@ pub const RESERVED_PREFIX: &str = "__cairnlog/";
 const SERVER_FOLDERS: [&str; 7] =
     ["access/", "basins/", "kafka-groups/", "producers/", "quotas/", "tokens/", "transactions/"];
 
+/// The note in which a stream with the state of a server keeps that state.
+pub const TEXT_NOTE: &str = "text";
+
+/// Each stored token has a stream without records, whose name begins with this prefix.
+pub const STORED_TOKENS_PREFIX: &str = "__cairnlog/access/";
+
+/// The note of a stored token's stream that has the LSN of the last loss since its creation.
+pub const LOSS_NOTE: &str = "loss";
+
 /// Each transactional id has a stream without records, whose name begins with this prefix.
 pub(super) const TRANSACTIONS_PREFIX: &str = "__cairnlog/transactions/";
 

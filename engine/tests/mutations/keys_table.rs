@@ -66,6 +66,11 @@ pub(super) const KEYS_TABLE: &[Mutation] = &[
         test: "unit::table::holes::tests::an_accepted_loss",
     },
     Mutation {
+        what: "tokens: a loss leaves no note",
+        edits: &[("streams/table/apply.rs", "self.note_loss_in_tokens(lost.start, lost.end);", "")],
+        test: "unit::table::tests::a_loss_is_noted",
+    },
+    Mutation {
         what: "keys: a former leader shows its holes",
         edits: &[("streams/shared/mod.rs", "return settled_lsn;", "return committed_lsn;")],
         test: "unit::table::holes::tests::a_former_leader",

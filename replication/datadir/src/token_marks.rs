@@ -1,5 +1,6 @@
 //! The files in the directory of log 1 that make its server suspend or resume the stored tokens.
 //! Commands that work on a stopped node leave them, because only a leader can append.
+//! A lost range needs no file: the table of streams notes it in the tokens.
 //!
 //! Crash: an unfinished request for a resumption names no lineage, and has no effect.
 

@@ -247,15 +247,15 @@ fn a_rollback_is_undone_after_its_open_transaction_was_aborted() {
     assert_eq!(group_offset(&node, "a"), 6);
 }
 
-/// Damages the record `<gone>`, which must be in a sealed segment.
-fn lose_record(scratch: &Scratch) {
+/// Damages the record that contains `part`.
+fn lose_record(scratch: &Scratch, part: &[u8]) {
     for (path, bytes) in contents(&scratch.log()) {
         if let Some((Kind::State, _)) = parse_file_name(path.file_name().unwrap().to_str().unwrap())
         {
             // After a checkpoint, a loss needs no acceptance.
             std::fs::remove_file(path).unwrap();
         } else if path.extension().is_some_and(|name| name == "seg")
-            && let Some(at) = bytes.windows(6).position(|window| window == b"<gone>")
+            && let Some(at) = bytes.windows(part.len()).position(|window| window == part)
         {
             let file = std::fs::File::options().write(true).open(path).unwrap();
             file.write_all_at(b"?", at as u64).unwrap();
@@ -273,7 +273,7 @@ fn an_accepted_loss_aborts_the_rest_of_a_transaction() {
     producer.send("a", 1, None, "<gone>");
     seal_segment(&node);
     node.kill();
-    lose_record(&scratch);
+    lose_record(&scratch, b"<gone>");
     let salvaged = feed(&mut cairnlog("read --salvage --stream a", &scratch.log()), b"");
     let values = String::from_utf8_lossy(&salvaged.stdout);
     assert_eq!(Vec::from_iter(values.lines().filter(|line| !line.is_empty())), IF_COMMITTED);
@@ -284,40 +284,74 @@ fn an_accepted_loss_aborts_the_rest_of_a_transaction() {
     assert_fenced(&node, &mut producer, &IF_ABORTED);
 }
 
-#[test]
-fn a_loss_suspends_the_stored_tokens() {
-    let scratch = Scratch::new();
-    let file = scratch.path().join("tokens.toml");
+/// A part of the record that revokes a token.
+const REVOCATION: &[u8] = br#""operation":"delete""#;
+
+/// Writes a log with the tokens `kept` and `revoked`, and revokes the second. Returns the server,
+/// and its token file.
+fn revoke_token(scratch: &Scratch, flags: &[&str]) -> (Node, String) {
+    let file = scratch.path().join("tokens.toml").display().to_string();
     std::fs::write(&file, "").unwrap();
-    let tokens = ["--token-file", file.to_str().unwrap()];
-    let flags = [SEGMENT, NO_PACKING, ["--parity", "off"], tokens].concat();
-    let node = start(&scratch.log(), &flags);
-    stdout_of(&mut node.client("token create mill --read a"));
-    text(feed(&mut node.client("append --stream a --create"), b"<gone>\n"));
+    let node = start(&scratch.log(), &[flags, &["--token-file", file.as_str()]].concat());
+    stdout_of(&mut node.client("token create kept --read a"));
+    stdout_of(&mut node.client("token create revoked --read a"));
+    text(feed(&mut node.client("append --stream a --create"), b"before\n"));
+    stdout_of(&mut node.client("token revoke revoked"));
+    text(feed(&mut node.client("append --stream a"), b"after\n"));
+    (node, file)
+}
+
+/// Waits until the server refuses this many stored tokens.
+fn wait_for_suspended(node: &Node, count: u64) {
+    eventually("the suspended tokens", || {
+        let found = status(node)["suspended_tokens"].as_u64().unwrap_or(0);
+        if found == count { Ok(()) } else { Err(found.to_string()) }
+    });
+}
+
+/// STORED-1.
+#[test]
+fn a_lost_revocation_revives_no_token() {
+    let scratch = Scratch::new();
+    // The test finds a record in a sealed segment, and damages it beyond repair.
+    let flags = [SEGMENT, NO_PACKING, ["--parity", "off"]].concat();
+    let (node, file) = revoke_token(&scratch, &flags);
     seal_segment(&node);
     node.kill();
-    lose_record(&scratch);
+    lose_record(&scratch, REVOCATION);
     feed(&mut cairnlog("repair --confirm --alone", &scratch.log()), b"");
+    // If the repaired node is lost, the others have its log, but no other file of it.
+    let start_without_mark = |more_flags: &[&str]| {
+        let _ = std::fs::remove_file(scratch.log().join("suspends-tokens"));
+        start(&scratch.log(), &[&flags[..], more_flags].concat())
+    };
 
-    // A node that joins after the repair has the loss, but not the mark.
-    let mark = scratch.log().join("suspends-tokens");
-    std::fs::remove_file(&mark).unwrap();
-    let node = start(&scratch.log(), &flags);
-    let is_suspended =
-        |node: &Node| text(node.client("token list").output().unwrap()).contains("suspended");
-    assert!(is_suspended(&node));
-    eventually("a mark of its own", || mark.exists().then_some(()).ok_or_else(String::new));
+    let node = start_without_mark(&["--token-file", &file]);
+    wait_for_suspended(&node, 2);
     node.kill();
-
-    // The node cannot change the stamps yet.
-    let node = start(&scratch.log(), &flags);
-    eventually("the problem", || {
-        let status = node.status();
-        if status.contains("tokens_suspended") { Ok(()) } else { Err(status) }
-    });
+    let node = start_without_mark(&[]);
     run(&node, "stream accept-loss", &[]);
-    node.wait_for_log(&["stored tokens were suspended"]);
-    assert!(is_suspended(&node));
+    node.stop();
+
+    let node = start_without_mark(&["--token-file", &file]);
+    wait_for_suspended(&node, 2);
+    stdout_of(&mut node.client("token revoke revoked"));
+    wait_for_suspended(&node, 1);
+    stdout_of(&mut node.client("token resume --confirm"));
+    wait_for_suspended(&node, 0);
+}
+
+#[test]
+fn a_repair_that_drops_the_end_suspends_the_tokens() {
+    let scratch = Scratch::new();
+    let (node, file) = revoke_token(&scratch, &[]);
+    node.kill();
+    lose_record(&scratch, REVOCATION);
+    feed(&mut cairnlog("repair --copy --confirm --alone", &scratch.log()), b"");
+
+    let node = start(&scratch.log(), &["--token-file", &file]);
+    node.wait_for_log(&["2 stored tokens were suspended"]);
+    wait_for_suspended(&node, 2);
 }
 
 #[test]

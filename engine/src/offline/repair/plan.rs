@@ -299,6 +299,7 @@ impl Plan {
             is_done: false,
             kept: Vec::new(),
             are_streams_lost: self.are_streams_lost,
+            may_lack_end: self.needs_fence(),
             keeps_originals: *mode == RepairMode::KeepOriginals,
             missing_bytes: match mode {
                 RepairMode::NoSpace { missing_bytes } => *missing_bytes,

@@ -17,12 +17,6 @@ use crate::replica::Replica;
 use crate::streams::error::StreamError;
 
 impl ReplicaStreams {
-    /// Whether a repair has discarded records, and no operator has accepted that loss yet.
-    #[must_use]
-    pub fn has_unaccepted_loss(&self) -> bool {
-        self.streams.with_table(|table| table.first_lost_lsn().is_some())
-    }
-
     /// Durably requests the fence. Call it before the replica leads.
     ///
     /// # Errors

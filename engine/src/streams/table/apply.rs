@@ -19,6 +19,7 @@ use crate::format::bundle::Bundle;
 use crate::format::bytes::to_usize;
 use crate::format::version::Fault;
 use crate::streams::logs::KnownLogs;
+use crate::streams::names::{LOSS_NOTE, STORED_TOKENS_PREFIX, TEXT_NOTE};
 use crate::streams::operation::batches::ProduceBatches;
 use crate::streams::operation::options::OptionsChange;
 use crate::streams::operation::settings::StreamSettings;
@@ -159,7 +160,23 @@ impl StreamTable {
             let start = metadata.lost.map_or(lost.start, |earlier| earlier.start);
             metadata.lost = Some(LostRange { start, end: lost.end });
         });
+        self.note_loss_in_tokens(lost.start, lost.end);
         self.advance(lost.end);
+    }
+
+    /// Notes in each stored token that the records before `end_lsn` may lack its revocation.
+    /// Servers suspend the token until it is resumed with that note.
+    fn note_loss_in_tokens(&mut self, lsn: Lsn, end_lsn: Lsn) {
+        let names: Vec<Arc<str>> = self
+            .named_from(STORED_TOKENS_PREFIX)
+            .take_while(|stream| stream.name.starts_with(STORED_TOKENS_PREFIX))
+            .filter(|stream| stream.options().notes.contains_key(TEXT_NOTE))
+            .map(|stream| Arc::clone(&stream.name))
+            .collect();
+        let change = OptionsChange::default().note(LOSS_NOTE, end_lsn.get().to_string());
+        for name in names {
+            self.configure(lsn, &name, &change);
+        }
     }
 
     /// The slot of the stream that an operation specifies, if there is such a stream.
@@ -340,6 +357,9 @@ impl StreamTable {
             }
         });
         self.forget_passes(lsn);
+        // A checkpoint may hide the loss from this table, but not from those of other replicas.
+        // From here on, they must agree on the note.
+        self.note_loss_in_tokens(lsn, lsn);
     }
 
     fn replace_logs(&mut self, lsn: Lsn, logs: &KnownLogs) {

@@ -4,7 +4,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::streams::append::{BatchForm, Plan, StreamAppend};
+use crate::streams::names::{LOSS_NOTE, TEXT_NOTE};
 use crate::streams::operation::Operation;
+use crate::streams::operation::options::OptionsChange;
 use crate::streams::operation::remove::Remove;
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::{Branch, ProducerBatch};
@@ -142,6 +144,43 @@ fn table_of(choices: &[u8]) -> StreamTable {
     let mut table = StreamTable::new(Lsn::FIRST);
     choices.iter().for_each(|choice| apply(&mut table, *choice));
     table
+}
+
+#[test]
+fn a_loss_is_noted_in_the_stored_tokens() {
+    let names = ["__cairnlog/access/bi", "__cairnlog/basins/bi"];
+    let with_notes = || {
+        let mut table = StreamTable::new(Lsn::FIRST);
+        for name in names {
+            let (lsn, stream) = (table.end_lsn(), name.to_owned());
+            let settings = StreamSettings::default();
+            let create =
+                Operation::Create { stream: stream.clone(), time_ms: 1, settings, branch: None };
+            table.apply_operation(lsn, &create);
+            let options = OptionsChange::default().note(TEXT_NOTE, "{}");
+            table.apply_operation(lsn.next(), &Operation::Configure { stream, options });
+            table.advance(lsn.plus(2));
+        }
+        table
+    };
+    let losses = |table: &StreamTable| {
+        names.map(|name| table.find(name).unwrap().options().notes.get(LOSS_NOTE).cloned())
+    };
+
+    let mut replayed = with_notes();
+    replayed.apply_loss(Lsn::new(5)..Lsn::new(7));
+    assert_eq!(losses(&replayed), [Some("7".to_owned()), None]);
+
+    // This table has seen the records before they were lost.
+    let mut complete = with_notes();
+    for table in [&mut replayed, &mut complete] {
+        table.advance(Lsn::new(9));
+        table.apply_operation(Lsn::new(9), &Operation::AcceptLoss { end_lsn: 9 });
+        table.advance(Lsn::new(10));
+        assert_eq!(losses(table), [Some("9".to_owned()), None]);
+    }
+    replayed.roll_back(Lsn::new(5));
+    assert_eq!(losses(&replayed), [None, None]);
 }
 
 #[test]

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 
 use cairnlog_client::client::error::ClientError;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::streams::server::ConsumerFilter;
+use cairnlog_engine::streams::server::{ConsumerFilter, TEXT_NOTE};
 use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamError, StreamSettings};
 
 use super::NodeStreams;
 use super::log_handle::LogHandle;
-use super::notes::{Notes, TEXT};
+use super::notes::Notes;
 use super::route::with_time_limit;
 
 const PAGE_NOTES: usize = 1000;
@@ -92,7 +92,7 @@ impl LeaderNotes<'_> {
         let mut parts = Vec::new();
         for (stream, text) in streams.iter().zip(texts.values()) {
             let part = StreamAppend::to(stream).creating(StreamSettings::default());
-            parts.push(part.configuring(OptionsChange::default().note(TEXT, text)).reserved());
+            parts.push(part.configuring(OptionsChange::default().note(TEXT_NOTE, text)).reserved());
         }
         self.log.append_as_leader(self.epoch, parts).await
     }

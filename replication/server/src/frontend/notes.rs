@@ -15,7 +15,7 @@
 use cairnlog_client::client::error::ClientError;
 use cairnlog_client::client::options::Ack;
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::server::{ConsumerFilter, is_server_stream};
+use cairnlog_engine::streams::server::{ConsumerFilter, LOSS_NOTE, TEXT_NOTE, is_server_stream};
 use cairnlog_engine::streams::{
     OptionsChange, RESERVED_PREFIX, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };
@@ -24,8 +24,7 @@ use super::NodeStreams;
 use super::log_handle::LogHandle;
 use super::route::with_time_limit;
 
-/// The keys in a stream's `options.notes` under which a [`Note`] keeps its text and version.
-pub(super) const TEXT: &str = "text";
+/// The key in a stream's `options.notes` under which a [`Note`] keeps its version.
 const VERSION: &str = "version";
 
 /// One item of the state that front ends keep.
@@ -37,6 +36,8 @@ pub(super) struct Note {
     pub(super) created_ms: u64,
     /// The id of the stream, which tells this note from a later one with the same name.
     pub(super) stream_id: Lsn,
+    /// The LSN of the last loss that may have undone a change, or 0. Only stored tokens have it.
+    pub(super) loss_lsn: u64,
     /// How often the text was replaced.
     version: u64,
 }
@@ -51,9 +52,13 @@ pub(super) struct Notes<'a> {
 impl NodeStreams {
     /// The notes below `__cairnlog/FOLDER/`. The engine must know the folder, to hide it.
     pub(super) fn notes(&self, folder: &str) -> Notes<'_> {
-        let prefix = format!("{RESERVED_PREFIX}{folder}/");
-        debug_assert!(is_server_stream(&prefix), "{prefix} is not hidden");
-        Notes { log: self.first_log(), prefix }
+        self.notes_below(&format!("{RESERVED_PREFIX}{folder}/"))
+    }
+
+    /// Like [`NodeStreams::notes`], with the whole prefix of the folder.
+    pub(super) fn notes_below(&self, prefix: &str) -> Notes<'_> {
+        debug_assert!(is_server_stream(prefix), "{prefix} is not hidden");
+        Notes { log: self.first_log(), prefix: prefix.to_owned() }
     }
 }
 
@@ -108,7 +113,7 @@ impl Notes<'_> {
         let stream = self.stream_name(name);
         let create = StreamAppend::to(&stream)
             .creating_new(StreamSettings::default().expire_at_ms(expire_at_ms))
-            .configuring(OptionsChange::default().note(TEXT, text));
+            .configuring(OptionsChange::default().note(TEXT_NOTE, text));
         Ok(self.log.append(&[create.reserved()], Ack::Quorum).await?.time_ms)
     }
 
@@ -119,7 +124,7 @@ impl Notes<'_> {
         // The version is also the mark of the append. A stream accepts a mark only if it sorts
         // after all earlier ones, so only one writer can store each version.
         let version = format!("{:020}", note.version + 1);
-        let change = OptionsChange::default().note(TEXT, text).note(VERSION, &version);
+        let change = OptionsChange::default().note(TEXT_NOTE, text).note(VERSION, &version);
         let replace = StreamAppend::to(&stream).marked(&version).configuring(change);
         self.change(note, replace).await
     }
@@ -151,16 +156,18 @@ impl Notes<'_> {
     }
 
     fn to_note(&self, mut info: StreamInfo) -> Result<Note, ClientError> {
-        let Some(text) = info.options.notes.remove(TEXT) else {
+        let Some(text) = info.options.notes.remove(TEXT_NOTE) else {
             let name = info.name;
             return Err(ClientError::retryable(format!("{name:?} was read without its note")));
         };
         let version = info.options.notes.get(VERSION).and_then(|version| version.parse().ok());
+        let loss_lsn = info.options.notes.get(LOSS_NOTE).and_then(|lsn| lsn.parse().ok());
         Ok(Note {
             name: info.name.strip_prefix(&self.prefix).unwrap_or_default().to_owned(),
             text,
             created_ms: info.created_ms,
             stream_id: info.id,
+            loss_lsn: loss_lsn.unwrap_or(0),
             version: version.unwrap_or(0),
         })
     }

@@ -6,9 +6,8 @@ use cairnlog_engine::streams::server::Quota;
 use cairnlog_engine::streams::{RESERVED_PREFIX, StreamError};
 
 use super::NodeStreams;
-use crate::node::quotas::QuotaNote;
+use crate::node::quotas::{NOTES_PREFIX, QuotaNote};
 
-const FOLDER: &str = "quotas";
 const QUOTAS_MAX: usize = 100;
 const PREFIX_BYTES_MAX: usize = 512;
 
@@ -20,7 +19,7 @@ impl NodeStreams {
     /// Log 1 has no leader, or cannot be read.
     pub async fn quotas(&self) -> Result<Vec<Quota>, ClientError> {
         // This waits until the table of a new leader is complete.
-        self.notes(FOLDER).list("", None, 1).await?;
+        self.notes_below(NOTES_PREFIX).list("", None, 1).await?;
         self.measure_quotas().await
     }
 
@@ -38,7 +37,7 @@ impl NodeStreams {
         check_prefix(prefix)?;
         self.check_level_for_quotas()?;
         let text = serde_json::to_string(&QuotaNote { limit_bytes }).expect("a number serializes");
-        let notes = self.notes(FOLDER);
+        let notes = self.notes_below(NOTES_PREFIX);
         let is_stored = if let Some(note) = notes.get(prefix).await? {
             notes.replace(&note, &text).await?
         } else if notes.list("", None, QUOTAS_MAX).await?.len() >= QUOTAS_MAX {
@@ -64,7 +63,7 @@ impl NodeStreams {
     /// The prefix is invalid, or log 1 has not stored the change.
     pub async fn delete_quota(&self, prefix: &str) -> Result<bool, ClientError> {
         check_prefix(prefix)?;
-        let notes = self.notes(FOLDER);
+        let notes = self.notes_below(NOTES_PREFIX);
         let Some(note) = notes.get(prefix).await? else { return Ok(false) };
         let is_deleted = notes.delete(&note).await?;
         self.measure_quotas().await?;

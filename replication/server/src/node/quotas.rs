@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairnlog_engine::streams::server::{ConsumerFilter, Quota, ReplicaStreams};
+use cairnlog_engine::streams::server::{ConsumerFilter, Quota, ReplicaStreams, TEXT_NOTE};
 use cairnlog_engine::streams::{StreamError, StreamInfo};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -26,9 +26,7 @@ use tokio::time::Instant;
 use crate::ticks;
 
 /// The stream of a quota has this name, followed by the quota's prefix.
-const NOTES_PREFIX: &str = "__cairnlog/quotas/";
-/// The key under which `frontend::notes` keeps the text of a note.
-const TEXT: &str = "text";
+pub(crate) const NOTES_PREFIX: &str = "__cairnlog/quotas/";
 /// Far above the limit for quotas, which concurrent requests can exceed by a few.
 const NOTES_MAX: usize = 1000;
 
@@ -209,7 +207,7 @@ fn read_limits(streams: &ReplicaStreams) -> Result<BytesByPrefix, StreamError> {
     let mut limits = BytesByPrefix::new();
     for info in read_notes(streams, NOTES_MAX)? {
         if let Some(prefix) = info.name.strip_prefix(NOTES_PREFIX)
-            && let Some(text) = info.options.notes.get(TEXT)
+            && let Some(text) = info.options.notes.get(TEXT_NOTE)
             && let Ok(note) = serde_json::from_str::<QuotaNote>(text)
         {
             limits.insert(prefix.to_owned(), note.limit_bytes);

@@ -9,15 +9,14 @@ use cairnlog_client::wire::request::{Failure, Outcome, Reason};
 use cairnlog_client::wire::streams::Claim;
 use cairnlog_datadir::token_marks;
 use cairnlog_engine::streams::StreamInfo;
-use cairnlog_engine::streams::server::{ConsumerFilter, StreamPage, StreamUse};
+use cairnlog_engine::streams::server::{
+    ConsumerFilter, STORED_TOKENS_PREFIX, StreamPage, StreamUse,
+};
 use tokio::task::spawn_blocking;
 
 use super::principal::Principal;
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
-
-/// The streams of the stored tokens.
-const TOKENS_PREFIX: &str = "__cairnlog/access/";
 
 /// A log, as one client sees it.
 pub(super) struct ScopedLog<'a> {
@@ -47,7 +46,7 @@ impl ScopedLog<'_> {
     ) -> Result<StreamPage, Failure> {
         let log = self.log;
         // This is checked first, so that a page that passes is newer than the suspension.
-        let is_withheld = prefix == TOKENS_PREFIX && self.is_suspension_due().await;
+        let is_withheld = prefix == STORED_TOKENS_PREFIX && self.is_suspension_due().await;
         let fetch = move |prefix, after, max| log.list_page(prefix, after, max);
         let page = self.principal.list(prefix, after, max, fetch).await?;
         if is_withheld && !page.streams.is_empty() {
@@ -57,13 +56,11 @@ impl ScopedLog<'_> {
         Ok(page)
     }
 
-    /// Whether the stored tokens still have to be suspended, which a witness cannot tell.
+    /// Whether the stored tokens still have to be suspended, which other nodes cannot tell.
     async fn is_suspension_due(&self) -> bool {
         let log = Arc::clone(self.log);
-        let check = move || {
-            matches!(log.streams.get(), Some(streams) if streams.has_unaccepted_loss())
-                || token_marks::requests_suspension(&log.context.config.directory).unwrap_or(true)
-        };
+        let check =
+            move || token_marks::requests_suspension(&log.context.config.directory).unwrap_or(true);
         spawn_blocking(check).await.unwrap_or(true)
     }
 

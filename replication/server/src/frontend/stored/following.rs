@@ -4,9 +4,8 @@
 //! accepts only the tokens of its file, whatever its replica has.
 //!
 //! Before its first list counts, a node suspends or resumes all tokens if its directory has the
-//! mark for that. The acceptance of a loss leaves no trace in the table of streams, so each node
-//! that sees an unaccepted loss marks its own directory. A witness has no replica, and gets no list
-//! from a leader with the loss or the mark.
+//! mark for that. A suspension needs the mark only if the log has lost its end, which leaves no
+//! trace in it. A leader with that mark refuses to list the tokens for other nodes.
 //!
 //! A node also lists at format level 9: the level may have risen while it was cut off, and a final
 //! refusal of a valid token would end a Kafka client.
@@ -17,6 +16,8 @@ use std::time::Duration;
 
 use cairnlog_client::client::error::ClientError;
 use cairnlog_datadir::token_marks;
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::server::{ConsumerFilter, STORED_TOKENS_PREFIX};
 use cairnlog_protocol::history::lineage_digest;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -84,7 +85,15 @@ impl NodeStreams {
 
     async fn refresh_token_table(&self, table: &StoredTable) -> Result<(), ClientError> {
         let requested = Instant::now();
-        let Ok(listed) = timeout(LIST_TIMEOUT, Box::pin(self.stored_tokens())).await else {
+        let list = async {
+            if table.is_unavailable() {
+                // The replica may come from a leader that has yet to suspend the tokens.
+                let (log, consumers) = (self.first_log(), ConsumerFilter::None);
+                log.list_page(Lsn::MAX, STORED_TOKENS_PREFIX, None, 1, &consumers).await?;
+            }
+            self.stored_tokens().await
+        };
+        let Ok(listed) = timeout(LIST_TIMEOUT, Box::pin(list)).await else {
             return Err(ClientError::retryable("the leader of log 1 has not listed the tokens"));
         };
         table.replace(listed?, requested);
@@ -103,11 +112,6 @@ impl NodeStreams {
                 Ok(process) if has_list => process.stored_tokens.lock().loading_until = None,
                 Ok(_) => {}
                 Err(_) => return,
-            }
-            if table.suspended_count() > 0 && self.has_unaccepted_loss().await.unwrap_or(false) {
-                table.close();
-                Box::pin(self.fulfil_token_duty(true, true, loading_until)).await;
-                table.open();
             }
             if !has_list && Instant::now() < loading_until {
                 sleep(LOADING_PAUSE).await;
@@ -153,9 +157,6 @@ impl NodeStreams {
         if has_file {
             // The node refuses all of them until its duty is done, which may take long.
             self.process()?.stored_tokens.lock().suspended = stored_count as u64;
-        }
-        if stored_count > 0 && self.has_unaccepted_loss().await? {
-            return Err(ClientError::retryable("it waits for `cairnlog stream accept-loss`"));
         }
         let (stamp, outcome) = match duty {
             Duty::Suspend => (NO_STAMP, "suspended, because the log may have lost a revocation"),

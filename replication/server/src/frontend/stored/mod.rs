@@ -1,11 +1,13 @@
 //! Tokens that administrators store in the log, so that no file has to be copied to the nodes.
 //!
-//! Each token is a note in log 1, stamped with the digest of the lineage in which it was created
-//! or resumed. `following` keeps the policy of a node up to date with these notes.
+//! Each token is a note in log 1. Its stamp has the digest of the lineage in which it was created
+//! or resumed, and the last loss of records that the table of streams had noted in it by then.
+//! `following` keeps the policy of a node up to date with these notes.
 //!
 //! Invariants, with their tests in cli/tests/cluster/tokens.rs
 //!  STORED-1. A token with another stamp is suspended, and only a resumption changes that. So a log
-//!      that has lost a revocation revives no token. Test: `a_recovery_suspends_the_tokens`.
+//!      that has lost a revocation revives no token. Tests: `a_recovery_suspends_the_tokens`,
+//!      and `a_lost_revocation_revives_no_token` in cli/tests/kafka/transactions/recovery.rs.
 //!  STORED-2. A change replaces only the version of the note that it has read. So concurrent
 //!      changes lose nothing, and undo no revocation. Test: `concurrent_changes_lose_nothing`.
 //!  STORED-3. A revocation only deletes a note, which a full disk accepts. Test:
@@ -20,11 +22,11 @@ use std::time::Duration;
 
 use cairnlog_client::client::error::ClientError;
 use cairnlog_client::wire::json::JsonRequest;
-use cairnlog_engine::streams::{RESERVED_PREFIX, StreamError};
+use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::server::STORED_TOKENS_PREFIX;
 use cairnlog_protocol::history::History;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 pub use self::error::TokenChangeError;
@@ -36,7 +38,6 @@ use super::tokens::change::TokenChange;
 use super::tokens::table::StoredToken;
 use crate::traffic::changes::{Action, Change};
 
-const FOLDER: &str = "access";
 const TOKENS_MAX: usize = 1000;
 /// The JSON of a token, which with its stamp must fit into a note.
 const TOKEN_BYTES_MAX: usize = 4000;
@@ -57,6 +58,8 @@ const LEVEL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 struct Stamped {
     token: Token,
     lineage: u32,
+    #[serde(default)]
+    loss_lsn: u64,
 }
 
 impl Stamped {
@@ -69,8 +72,14 @@ impl Stamped {
         serde_json::to_string(self).expect("a token has only texts and numbers")
     }
 
-    fn in_lineage(self, lineage: u32) -> StoredToken {
-        StoredToken { token: self.token, is_suspended: self.lineage != lineage }
+    /// Whether the stamp is that of this lineage, and of the last loss in the token's `note`.
+    fn has_stamp(&self, note: &Note, lineage: u32) -> bool {
+        self.lineage == lineage && self.loss_lsn == note.loss_lsn
+    }
+
+    fn into_stored(self, note: &Note, lineage: u32) -> StoredToken {
+        let is_suspended = !self.has_stamp(note, lineage);
+        StoredToken { token: self.token, is_suspended }
     }
 
     async fn replace(&self, notes: &Notes<'_>, note: &Note) -> Result<bool, ClientError> {
@@ -82,14 +91,14 @@ impl StoredToken {
     /// The name of a token's stream in log 1 is this prefix, followed by the token's name.
     #[must_use]
     pub fn stream_prefix() -> String {
-        format!("{RESERVED_PREFIX}{FOLDER}/")
+        STORED_TOKENS_PREFIX.to_owned()
     }
 }
 
 /// The token of a note. One that cannot be parsed has neither a secret nor permissions.
 fn token_of(note: &Note, lineage: u32) -> StoredToken {
     match Stamped::of(note) {
-        Some(stamped) => stamped.in_lineage(lineage),
+        Some(stamped) => stamped.into_stored(note, lineage),
         None => StoredToken { token: Token::named(&note.name), is_suspended: false },
     }
 }
@@ -106,22 +115,7 @@ impl NodeStreams {
         }
         // The lineage is read second, so that it is never older than the notes.
         let lineage = self.present_stamp().await?;
-        let mut tokens: Vec<StoredToken> =
-            notes.iter().map(|note| token_of(note, lineage)).collect();
-        // Such a log accepts no change of a stamp.
-        if self.has_unaccepted_loss().await? {
-            for stored in &mut tokens {
-                stored.is_suspended = true;
-            }
-        }
-        Ok(tokens)
-    }
-
-    /// Whether this node's replica of log 1 waits for `stream accept-loss`.
-    async fn has_unaccepted_loss(&self) -> Result<bool, ClientError> {
-        let Some(log) = self.first_log().node()?.log().cloned() else { return Ok(false) };
-        let check = move || matches!(log.streams.get(), Some(own) if own.has_unaccepted_loss());
-        spawn_blocking(check).await.map_err(|error| ClientError::retryable(error.to_string()))
+        Ok(notes.iter().map(|note| token_of(note, lineage)).collect())
     }
 
     /// Changes the tokens in the log, and returns those that it has changed. The caller has checked
@@ -200,8 +194,13 @@ impl NodeStreams {
                     "the cluster has reached the limit of {TOKENS_MAX} stored tokens: revoke one"
                 )));
             }
-            let stamped = Stamped { token: token.clone(), lineage: self.present_stamp().await? };
-            match self.notes(FOLDER).create(&token.name, &stamped.text(), None).await {
+            let lineage = self.present_stamp().await?;
+            let stamped = Stamped { token: token.clone(), lineage, loss_lsn: 0 };
+            match self
+                .notes_below(STORED_TOKENS_PREFIX)
+                .create(&token.name, &stamped.text(), None)
+                .await
+            {
                 Ok(_) => {
                     return Ok(vec![StoredToken { token: stamped.token, is_suspended: false }]);
                 }
@@ -218,7 +217,7 @@ impl NodeStreams {
         name: &str,
         edit: impl Fn(&mut Token) -> Result<(), TokenChangeError>,
     ) -> Result<Vec<StoredToken>, TokenChangeError> {
-        let notes = self.notes(FOLDER);
+        let notes = self.notes_below(STORED_TOKENS_PREFIX);
         for _ in 0..ATTEMPTS_MAX {
             let Some(note) = notes.get(name).await? else {
                 return Err(TokenChangeError::Missing(name.to_owned()));
@@ -235,14 +234,14 @@ impl NodeStreams {
             }
             let lineage = self.present_stamp().await?;
             if stamped.replace(&notes, &note).await? {
-                return Ok(vec![stamped.in_lineage(lineage)]);
+                return Ok(vec![stamped.into_stored(&note, lineage)]);
             }
         }
         Err(contention().into())
     }
 
     async fn delete_stored_token(&self, name: &str) -> Result<Vec<StoredToken>, TokenChangeError> {
-        let notes = self.notes(FOLDER);
+        let notes = self.notes_below(STORED_TOKENS_PREFIX);
         let Some(note) = notes.get(name).await? else {
             return Err(TokenChangeError::Missing(name.to_owned()));
         };
@@ -252,17 +251,18 @@ impl NodeStreams {
         Ok(vec![token_of(&note, lineage)])
     }
 
-    /// Gives all tokens this stamp, and returns those that had another.
+    /// Stamps all tokens with this lineage, and returns those that had another stamp.
     async fn stamp_tokens(&self, lineage: u32) -> Result<Vec<StoredToken>, ClientError> {
-        let notes = self.notes(FOLDER);
+        let notes = self.notes_below(STORED_TOKENS_PREFIX);
         let mut changed = Vec::new();
         for _ in 0..ATTEMPTS_MAX {
             let mut due = Vec::new();
             for note in self.token_notes().await? {
                 if let Some(stamped) = Stamped::of(&note)
-                    && stamped.lineage != lineage
+                    && !stamped.has_stamp(&note, lineage)
                 {
-                    due.push((note, Stamped { token: stamped.token, lineage }));
+                    let loss_lsn = note.loss_lsn;
+                    due.push((note, Stamped { token: stamped.token, lineage, loss_lsn }));
                 }
             }
             if due.is_empty() {
@@ -290,7 +290,10 @@ impl NodeStreams {
         let mut notes: Vec<Note> = Vec::new();
         loop {
             let after = notes.last().map(|note| note.name.clone());
-            let page = self.notes(FOLDER).list("", after.as_deref(), TOKENS_MAX + 1).await?;
+            let page = self
+                .notes_below(STORED_TOKENS_PREFIX)
+                .list("", after.as_deref(), TOKENS_MAX + 1)
+                .await?;
             let is_last = page.len() <= TOKENS_MAX;
             notes.extend(page);
             if is_last {

@@ -100,6 +100,11 @@ impl StoredTable {
         matches!(self.state.read().phase, Phase::Closed)
     }
 
+    /// Whether the node has no recent list.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        self.state.read().is_unavailable()
+    }
+
     pub(crate) fn open(&self) {
         self.state.write().phase = Phase::Open { since: Instant::now() };
     }
@@ -135,7 +140,7 @@ impl StoredTable {
 
     /// Wakes those who wait for a change, if the list no longer counts.
     pub(crate) fn report_age(&self) {
-        if self.state.read().is_unavailable() {
+        if self.is_unavailable() {
             self.changes.notify_waiters();
         }
     }
