@@ -272,15 +272,11 @@ fn next_steps(directory: &Path, rolled_back: &RolledBack) -> Vec<String> {
             "start this node as before, but with a new --etcd-key if it uses etcd".to_owned(),
         );
     }
-    let others: Vec<String> = match others {
-        Some(others) => others.iter().map(ToString::to_string).collect(),
-        // The other nodes are unknown, so the step gets a placeholder.
-        None => vec!["N".to_owned()],
-    };
-    if !others.is_empty() {
-        steps.push("start every other node once with `serve --adopt`".to_owned());
-        let add = |other| format!("cairnlog member add {other} --server ADDR");
-        steps.extend(others.iter().map(add));
+    // If the members are unknown, there may be others.
+    if others.as_ref().is_none_or(|others| !others.is_empty()) {
+        let step = "start every other node once with `serve --adopt`. It becomes a voter by \
+                    itself, except with manual coordination";
+        steps.push(step.to_owned());
     }
     steps
 }

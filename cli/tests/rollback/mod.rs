@@ -8,13 +8,13 @@ mod snapshots;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::common::replicas::{Cluster, Loopback};
+use crate::common::replicas::{Cluster, Loopback, logs_of};
 use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{
     SEGMENT, Scratch, append, assert_code, bare, cairnlog, complaint, contents, feed, lines_of,
     needs, stdout_of,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// `cairnlog rollback` with these flags. Must succeed.
 fn roll_back(directory: &Path, flags: &[&str]) -> Value {
@@ -362,9 +362,7 @@ fn a_cluster_goes_back() {
     let done = roll_back(&cluster.directory(2), &["--to-lsn", "3"]);
     assert_eq!((&done["node_id"], &done["removed_records"]), (&2.into(), &1.into()));
     let steps = done["next"].to_string();
-    for number in [1, 3] {
-        assert!(steps.contains(&format!("cairnlog member add {number}")), "{steps}");
-    }
+    assert!(steps.contains("serve --adopt") && !steps.contains("member add"), "{steps}");
     cluster.start(2);
     assert_eq!(cluster.leader(), 2);
     // A node that has the removed record does not bring it back.
@@ -375,22 +373,21 @@ fn a_cluster_goes_back() {
         cluster.start_with(number, &["--adopt"]);
     }
     cluster.wait_until_equal(2);
-    add_members(&cluster);
+    wait_for_voters(&cluster);
     append(&cluster, "four\n");
     let lines: Vec<String> =
         crate::common::replicas::by_lsn(&cluster.read(1)).into_values().collect();
     assert_eq!(lines, ["one", "two", "four"]);
 }
 
-/// Adds the nodes that adopted the log of node 2.
-fn add_members(cluster: &Cluster<Loopback>) {
-    for number in ["1", "3"] {
-        eventually("it is a member", || {
-            let mut member = cluster.client("member", &[1, 2, 3][..]);
-            let output = member.args(["add", number]).output().unwrap();
-            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
-        });
-    }
+/// Waits until the nodes that adopted the log of node 2 are voters in all logs, without a command.
+fn wait_for_voters(cluster: &Cluster<Loopback>) {
+    eventually("three voters", || {
+        let status = cluster.status(2);
+        let is_complete =
+            |log: &Value| log["members"] == json!([1, 2, 3]) && log["awaited"] == json!([]);
+        if logs_of(&status).all(is_complete) { Ok(()) } else { Err(status.to_string()) }
+    });
 }
 
 #[test]
@@ -419,7 +416,7 @@ fn one_log_of_a_cluster_goes_back() {
     for number in [1, 3] {
         cluster.start_with(number, &["--adopt"]);
     }
-    add_members(&cluster);
+    wait_for_voters(&cluster);
     append(&cluster, "three\n");
     let mut read = cluster.client("read --stream media/a", &[3]);
     assert_eq!(text(read.output().unwrap()), "one\nthree\n");
