@@ -36,10 +36,12 @@ pub(crate) fn run(command: &TopicCommand, completeness: &Completeness) -> Result
             (topic, if *force { TopicChange::Force(given) } else { TopicChange::Configure(given) })
         }
         TopicCommand::Grow { topic, partitions, add, confirm, dry_run } => {
+            let added = add.unwrap_or(0);
+            let change = partitions.map_or(TopicChange::GrowBy(added), TopicChange::Grow);
             if !confirm {
-                return end_preview(preview_growth(topic, *partitions, *add), *dry_run);
+                return end_preview(preview::growth(topic, &change), *dry_run);
             }
-            (topic, partitions.map_or(TopicChange::GrowBy(add.unwrap_or(0)), TopicChange::Grow))
+            (topic, change)
         }
         TopicCommand::Trim { topic, before, partition, .. } => {
             (topic, TopicChange::Trim { before: *before, partitions: partition.clone() })
@@ -69,34 +71,6 @@ pub(crate) fn run(command: &TopicCommand, completeness: &Completeness) -> Result
         _ => summary_table(std::slice::from_ref(&changed.summary)),
     };
     print_with_warnings(&changed, &text, topic.servers.format)
-}
-
-/// Prints what `topic grow` would do. The user has named `partitions` or `add`.
-fn preview_growth(
-    topic: &NamedTopic,
-    partitions: Option<i32>,
-    add: Option<i32>,
-) -> Result<(), Failure> {
-    let name = &topic.name;
-    let found = ask(&topic.servers.cluster, &DescribeTopic { topic: name.clone() })?;
-    let before = found.summary.partitions;
-    let after = partitions.unwrap_or(before.saturating_add(add.unwrap_or(0)));
-    if after <= before {
-        return Err(format!("the topic has {before} partitions, and can only get more").into());
-    }
-    if found.is_compacted() {
-        print_message(format_args!(
-            "warning: the topic {name} is compacted, but only within each partition. The old value \
-             of a key that moves stays for good, even after a tombstone, and a consumer can end \
-             with it. To avoid that, copy the records to a new topic"
-        ));
-    }
-    let text = format!(
-        "the topic {name} would grow from {before} to {after} partitions, and cannot shrink again\n\
-         producers would send most keys to another partition\n"
-    );
-    let json = json!({"done": false, "partitions": after, "partitions_before": before});
-    print_as(topic.servers.format, &text, &json)
 }
 
 /// The number of records, marked if it is only an upper bound.

@@ -121,6 +121,25 @@ fn a_token_that_may_only_manage_gets_true_counts() {
 }
 
 #[test]
+fn the_preview_of_growth_needs_the_permission_of_the_change() {
+    let shop = Shop::start();
+    for count in ["--add 1", "--partitions 3"] {
+        let shown = shop.run("m", &format!("topic grow shop.orders {count} --dry-run"));
+        assert!(shown.contains("from 2 to 3 partitions"), "{shown}");
+    }
+    for (token, count, reason) in [
+        ("m", "--add 999", "1000"),
+        ("m", "--partitions 2", "only get more"),
+        ("r", "--add 1", "no permission"),
+    ] {
+        let words = format!("topic grow shop.orders {count} --dry-run");
+        assert_refused(&shop.command(token, &words).output().unwrap(), reason);
+    }
+    let grown = shop.run("m", "topic grow shop.orders --add 1 --confirm --format json");
+    assert!(grown.contains("\"partitions\":3"), "{grown}");
+}
+
+#[test]
 fn a_monitor_sees_what_an_administrator_sees() {
     let shop = Shop::start();
     assert_code(&shop.append("a", "--stream shop/orders~0", "plum\n"), 0);

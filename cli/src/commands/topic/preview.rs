@@ -1,5 +1,5 @@
 //! Reports what `topic set`, `topic trim` and `topic delete` remove: in a dry run, and after the
-//! change.
+//! change. Also previews `topic grow`.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,14 @@ use cairnlog_kafka::operator::preview::{EXPIRY_IS_PAUSED, Preview};
 use cairnlog_kafka::operator::topics::{
     ChangeTopic, DescribeTopic, PreviewTopic, PreviewTrim, TopicChange,
 };
+use serde_json::json;
 
 use crate::args::{Cluster, Location, NamedTopic};
 use crate::commands::operator::{ask, try_ask};
 use crate::commands::removal::{Counter, Report, Stored, report_deletion, report_retention};
 use crate::commands::streams::{Access, Streams};
 use crate::exit::Failure;
-use crate::output::print_message;
+use crate::output::{print_as, print_message};
 
 /// Prints what the change would remove. The change itself is never sent.
 pub(super) fn dry_run(topic: &NamedTopic, change: &TopicChange) -> Result<(), Failure> {
@@ -27,6 +28,31 @@ pub(super) fn dry_run(topic: &NamedTopic, change: &TopicChange) -> Result<(), Fa
         print_message(format_args!("these groups read the topic: {}", names.join(", ")));
     }
     preview.removal.print_preview(&subject(&topic.name), topic.servers.format)
+}
+
+/// Prints what `topic grow` would do.
+pub(super) fn growth(topic: &NamedTopic, change: &TopicChange) -> Result<(), Failure> {
+    let preview = try_preview(topic, change)??;
+    let before = i32::try_from(preview.partitions).unwrap_or(i32::MAX);
+    let after = match change {
+        TopicChange::Grow(count) => *count,
+        TopicChange::GrowBy(added) => before.saturating_add(*added),
+        _ => before,
+    };
+    // A server of 0.1.5 has not checked this.
+    if after <= before {
+        return Err(format!("the topic has {before} partitions, and can only get more").into());
+    }
+    for warning in &preview.warnings {
+        print_message(format_args!("warning: {warning}"));
+    }
+    let name = &topic.name;
+    let text = format!(
+        "the topic {name} would grow from {before} to {after} partitions, and cannot shrink again\n\
+         producers would send most keys to another partition\n"
+    );
+    let json = json!({"done": false, "partitions": after, "partitions_before": before});
+    print_as(topic.servers.format, &text, &json)
 }
 
 /// Previews `topic set` or `topic trim` before it is sent: its response does not show what it
@@ -79,6 +105,9 @@ fn try_preview(
 /// Computes the preview here, for a server of 0.1.5, which does not know [`PreviewTopic`].
 fn predict(cluster: &Cluster, request: &ChangeTopic) -> Result<Preview, Failure> {
     let before = ask(cluster, &DescribeTopic { topic: request.topic.clone() })?;
+    if matches!(request.change, TopicChange::Grow(_) | TopicChange::GrowBy(_)) {
+        return Ok(before.preview_growth());
+    }
     let after = before.with_settings_of(&request.change)?;
     let mut preview = Preview { warnings: after.warnings, ..Preview::default() };
     let mut first_kept = BTreeMap::new();

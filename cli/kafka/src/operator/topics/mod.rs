@@ -175,10 +175,20 @@ pub struct PartitionDescription {
 }
 
 impl TopicDescription {
-    /// Whether its policy is compaction by key.
+    /// The preview of adding partitions. Its `partitions` are those that the topic has now.
     #[must_use]
-    pub fn is_compacted(&self) -> bool {
-        Configs(self.settings.clone()).is_compacted()
+    pub fn preview_growth(&self) -> Preview {
+        let TopicSummary { name, partitions, .. } = &self.summary;
+        let mut warnings = Vec::new();
+        if Configs(self.settings.clone()).is_compacted() {
+            warnings.push(format!(
+                "the topic {name} is compacted, but only within each partition. The old value of \
+                 a key that moves stays for good, even after a tombstone, and a consumer can end \
+                 with it. To avoid that, copy the records to a new topic"
+            ));
+        }
+        let partitions = usize::try_from(*partitions).unwrap_or_default();
+        Preview { partitions, warnings, ..Preview::default() }
     }
 }
 

@@ -10,8 +10,8 @@ use crate::broker::Client;
 use crate::configs::{ConfigsChange, Edit, Retention};
 use crate::groups::Groups;
 use crate::names::stream_of_topic;
+use crate::operator::OperatorError;
 use crate::operator::preview::{KEYS_ARE_NOT_COUNTED, Preview, PreviewBuilder};
-use crate::operator::{OperatorError, OperatorErrorKind};
 use crate::partitions::{Partitions, if_present};
 use crate::refusal::Refusal;
 
@@ -66,11 +66,21 @@ pub(in crate::operator) async fn preview(
             removal.is_estimate = summary.may_count_markers;
             Ok(builder.preview)
         }
-        _ => {
-            let text = "adding partitions deletes no records, and has no preview";
-            Err(OperatorError::new(OperatorErrorKind::Invalid, text))
+        TopicChange::Grow(count) => Ok(preview_growth(client, &found?, count).await?),
+        TopicChange::GrowBy(added) => {
+            let topic = found?;
+            Ok(preview_growth(client, &topic, topic.count.saturating_add(added)).await?)
         }
     }
+}
+
+async fn preview_growth(
+    client: &Client,
+    topic: &Partitions,
+    count: i32,
+) -> Result<Preview, Refusal> {
+    topic.grow(&client.broker, count, true).await?;
+    Ok(description_of(client, topic).await?.preview_growth())
 }
 
 async fn preview_settings(
