@@ -23,6 +23,7 @@ const LAG: &str = "use 'cairnlog group list' or 'cairnlog group describe GROUP'"
 const SEEKING: &str = "use 'cairnlog group seek GROUP --to start', or another place";
 const RETENTION: &str = "use 'cairnlog topic set TOPIC --keep-for 7d', or 'cairnlog stream set'";
 const RESTORING: &str = "use 'cairnlog restore --topic NAME --from URL', or '--stream NAME'";
+const DELETING: &str = "omit it: the command deletes unless you add '--dry-run'";
 const STARTING: &str = "a read begins at the oldest record, unless you use '--since TIME', \
     '--last RECORDS' or '--stream NAME --from OFFSET'";
 const ONE_PARTITION: &str = "use '--stream': partition 2 of the topic a.b is the stream a/b~2";
@@ -86,6 +87,7 @@ const GUESSES: &[Guess] = &[
     Anywhere("--tail --watch", "--follow"),
     Anywhere("--execute --yes -y", "--confirm"),
     In("group seek", "--execute", "omit it: the group moves unless you add '--dry-run'"),
+    In("topic delete, stream delete", "--confirm --execute --yes -y", DELETING),
     Anywhere("--json", "--format json"),
     Anywhere("--verbose", "--log-level debug"),
 ];

@@ -386,6 +386,7 @@ mod tests {
         ("topic alter t --partitions 6", "'cairnlog topic grow"),
         ("config set retention 7d", "'cairnlog topic set'"),
         // Bring back a deleted topic.
+        ("topic delete t --confirm", "unless you add '--dry-run'"),
         ("restore --topic t --from my-backup", WORKS),
         ("topic undelete t", "'cairnlog restore --topic NAME --from URL'"),
         ("topic restore t", "'cairnlog restore --topic NAME --from URL'"),

@@ -1,6 +1,7 @@
 //! `topic`: list, create, change and delete whole topics. A server does the work.
 
 mod preview;
+mod undo;
 
 use std::collections::BTreeMap;
 
@@ -63,6 +64,9 @@ pub(crate) fn run(command: &TopicCommand, completeness: &Completeness) -> Result
                 "stop the consumers of this topic before you create it again: a running consumer \
                  keeps its offsets, and would skip the first records of the new topic",
             );
+            if let Some(text) = undo::advice(&topic.servers.cluster, &changed.summary) {
+                print_message(text);
+            }
             let TopicSummary { name, bytes, .. } = &changed.summary;
             let records = record_count(&changed.summary);
             format!("deleted the topic {name}, with {records} records ({})\n", size(*bytes))

@@ -10,8 +10,8 @@ use cairnlog_engine::Config;
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
 use serde_json::{Value, json};
 
-use super::{back_up, backup, object, restore};
-use crate::common::serving::{Node, serve_directory, text};
+use super::{back_up, backup, backup_status, object, restore};
+use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{
     NO_PACKING, Random, Scratch, assert_code, cairnlog, feed, lines_of, stdout_of,
 };
@@ -251,6 +251,32 @@ fn a_late_backup_lacks_the_records_of_added_partitions() {
     let said = place.restore("--topic grown", 1);
     assert!(said.contains(r#""grown~2" was deleted"#) && said.contains("its 4 records"), "{said}");
     assert!(!said.contains("grown~1"), "{said}");
+}
+
+/// The messages of `topic delete`.
+fn delete_topic(node: &Node, name: &str) -> String {
+    let output = node.client(&format!("topic delete {name}")).output().unwrap();
+    assert_code(&output, 0);
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn a_deletion_names_the_restore_only_if_there_is_a_backup() {
+    let place = Place::new();
+    place.run("topic create shop.orders");
+    assert!(!delete_topic(&place.node, "shop.orders").contains("restore"));
+
+    let url = place.path("backup").display().to_string();
+    let flags = ["--backup-to", &url, "--backup-keep-for", "30d"];
+    let node = serve_directory(&place.path("backed-up"), &flags);
+    eventually("a restorable backup", || {
+        let backup = backup_status(&node);
+        if backup["state"] == "restorable" { Ok(()) } else { Err(backup.to_string()) }
+    });
+    stdout_of(&mut node.client("topic create shop.orders"));
+    let said = delete_topic(&node, "shop.orders");
+    let expected = format!("restore --topic shop.orders --from {url}` can bring it back for 30d");
+    assert!(said.contains(&expected), "{said}");
 }
 
 #[test]

@@ -119,6 +119,7 @@ fn with_mismatches() -> Value {
         "state_because": "no bucket",
         "gaps": [{"first_lsn": 1, "end_lsn": 2}],
         "forks": [{"lineage_id": "0a", "end_lsn": 2, "complete_until_ms": 3}],
+        "keep_seconds": 60,
         "older_folders": ["s3://bucket/recovered/0"],
     });
     let status = samples::status(json!({

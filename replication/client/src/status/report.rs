@@ -171,6 +171,9 @@ pub struct BackupStatus {
     /// or else the name of the reason. Version 0.1.5 does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo_window: Option<String>,
+    /// `backup_keep_for` in seconds, if it is set. Version 0.1.5 does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_seconds: Option<u64>,
     /// The pause between two copies, in milliseconds.
     pub interval_ms: u64,
     /// The backup has the records below this LSN.

@@ -41,6 +41,7 @@ impl ServerBackup {
             forks: state.observations.forks(),
             older_folders: state.observations.older_folders.clone(),
             undo_window: Some(undo_window.to_owned()),
+            keep_seconds: self.context.config.backup_keep_for.map(|period| period.as_secs()),
             interval_ms: in_ms(self.context.config.backup_interval),
             end_lsn: end_lsn.get(),
             last_record_ms: (last_ms > 0).then_some(last_ms),
