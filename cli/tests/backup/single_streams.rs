@@ -280,6 +280,23 @@ fn a_deletion_names_the_restore_only_if_there_is_a_backup() {
 }
 
 #[test]
+fn a_restored_topic_grows_only_by_the_timestamps_that_it_lacked() {
+    let place = Place::new();
+    place.run("topic create shop.orders --partitions 1");
+    place.append("shop/orders", 0..3);
+    back_up(&mut place.node.client("backup"), place.path("backup"));
+    let bytes = |command: &str| object(&mut place.node.client(command), 0)["bytes"].as_u64();
+    let original = bytes("topic describe shop.orders").unwrap();
+
+    let said = place.restore("--topic shop.orders", 1);
+    assert!(said.contains(r#"topic "shop.orders" already exists"#), "{said}");
+    place.restore("--topic shop.orders --as shop.copy", 0);
+    assert_eq!(bytes("topic describe shop.copy"), Some(original + 3 * 8));
+    assert_eq!(bytes("topic delete shop.copy"), Some(original + 3 * 8));
+    assert_eq!(bytes("topic delete shop.orders"), Some(original));
+}
+
+#[test]
 fn a_prefix_does_not_hide_its_deleted_streams() {
     let place = Place::new();
     place.change(&[], |log| {

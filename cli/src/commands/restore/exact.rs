@@ -216,10 +216,11 @@ impl Destination<'_> {
             empty = empty.or(existing.into_iter().find(|info| !is_untouched_copy(info)));
         }
         match empty {
-            Some(StreamInfo { name, .. }) if !self.args.confirm => Err(Failure::no(format!(
-                "nothing was copied. {name:?} already exists, but never had a record, and would be \
+            Some(info) if !self.args.confirm => Err(Failure::no(format!(
+                "nothing was copied: {} already exists, but never had a record, and would be \
                  replaced. Stop its consumers first, or they continue at their present offsets. To \
-                 proceed, add --confirm"
+                 proceed, add --confirm",
+                self.subject(&info.name)
             ))),
             _ => Ok(()),
         }
@@ -243,16 +244,27 @@ impl Destination<'_> {
         Ok(existing)
     }
 
+    /// A stream of the destination, as the user has named it: with `--topic`, by its topic.
+    fn subject(&self, stream: &str) -> String {
+        match &self.args.topic {
+            Some(topic) => {
+                format!(
+                    "the destination topic {:?}",
+                    self.args.new_prefix.as_ref().unwrap_or(topic)
+                )
+            }
+            None => format!("the destination stream {stream:?}"),
+        }
+    }
+
     fn occupied(&self, info: &StreamInfo) -> Failure {
         let state = if info.settings.has_type(RESTORING_TYPE) {
             "is an unfinished copy to which a client has appended"
         } else {
             "already exists"
         };
-        let failure = Failure::no(format!(
-            "the destination stream {:?} {state}: choose another name with --as",
-            info.name
-        ));
+        let subject = self.subject(&info.name);
+        let failure = Failure::no(format!("{subject} {state}: choose another name with --as"));
         if self.args.topic.is_none() {
             return failure;
         }
@@ -268,7 +280,8 @@ impl Destination<'_> {
                 result => return result.map_err(Failure::from),
             }
         }
-        Err(Failure::no(format!("clients keep creating {:?}: stop them", item[0].new_name)))
+        let subject = self.subject(&item[0].new_name);
+        Err(Failure::no(format!("clients keep creating {subject}: stop them")))
     }
 
     /// Deletes the streams that are in the place of an item.
@@ -277,7 +290,10 @@ impl Destination<'_> {
         let mut parts = Vec::new();
         for info in &existing {
             if !self.args.confirm && !is_untouched_copy(info) {
-                let text = format!("a client has just created {:?}: add --confirm", info.name);
+                let text = format!(
+                    "a client has just created {}: add --confirm",
+                    self.subject(&info.name)
+                );
                 return Err(Failure::no(text));
             }
             let part = StreamAppend::to(&info.name).identified(info.id);
