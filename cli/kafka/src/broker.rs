@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairnlog_replication::{ClientError, StreamError, StreamInfo};
 use cairnlog_server::frontend::{
     AccessPolicy, ConsumerFilter, Frontend, MemoryBudget, NodeMonitor, NodeStreams, Permission,
-    Permissions, Requester, Reservation, Resources, forwarded_token,
+    PermissionDenied, Permissions, Requester, Reservation, Resources, forwarded_token,
 };
 use parking_lot::Mutex;
 use ring::rand::{SystemRandom, generate};
@@ -296,9 +296,31 @@ impl Client {
         if self.may_describe(stream) { Ok(()) } else { self.check(Permission::Read, stream) }
     }
 
+    /// Requires a permission for the stream of a partition. A refusal names the topic.
     pub(super) fn check(&self, permission: Permission, stream: &str) -> Result<(), Refusal> {
+        self.check_with(permission, stream, |error| {
+            match topic_of_stream(partition_of_stream(stream).0) {
+                Some(topic) => error.for_topic(topic),
+                None => error,
+            }
+        })
+    }
+
+    /// Like `check`, for a client that has named the stream itself.
+    pub(super) fn check_stream(&self, permission: Permission, stream: &str) -> Result<(), Refusal> {
+        self.check_with(permission, stream, |error| error)
+    }
+
+    fn check_with(
+        &self,
+        permission: Permission,
+        stream: &str,
+        reword: impl FnOnce(PermissionDenied) -> PermissionDenied,
+    ) -> Result<(), Refusal> {
         let denied = match &self.permissions {
-            Ok(granted) => granted.check(permission, stream).err().map(|error| error.to_string()),
+            Ok(granted) => {
+                granted.check(permission, stream).err().map(|error| reword(error).to_string())
+            }
             Err(reason) => Some(reason.clone()),
         };
         denied.map_or(Ok(()), |text| Err(self.deny(ErrorCode::TOPIC_AUTHORIZATION_FAILED, text)))

@@ -233,9 +233,16 @@ fn dash_if_empty(text: &str) -> String {
 }
 
 fn print_change(change: &GroupChange, format: Format) -> Result<(), Failure> {
-    let mut rows = vec![["stream", "old offset", "new offset"].map(str::to_owned)];
+    let heads = ["stream", "topic", "partition", "old offset", "new offset"];
+    let mut rows = vec![heads.map(str::to_owned)];
     for offset in &change.offsets {
-        rows.push([offset.stream.clone(), or_dash(offset.before), or_dash(offset.after)]);
+        rows.push([
+            offset.stream.clone(),
+            or_dash(offset.topic.as_ref()),
+            or_dash(offset.partition),
+            or_dash(offset.before),
+            or_dash(offset.after),
+        ]);
     }
     print_as(format, &table(&rows), &json!(change))?;
     report_gaps(change.omitted, None);

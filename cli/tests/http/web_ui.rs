@@ -316,6 +316,25 @@ fn a_monitor_sees_tokens_and_quotas_but_no_hash() {
 }
 
 #[test]
+fn a_topic_has_its_own_name_in_the_disk_view_and_in_a_seek() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let browser = Browser::of(&node);
+    stdout_of(&mut node.client("topic create shop.orders --partitions 1"));
+    browser.create("shop/plain", 0);
+    eventually("the topic and the stream", || {
+        let topics = browser.column("disk", ("prefix", "shop/"), "entries", "topic");
+        if topics == json!([null, "shop.orders"]) { Ok(()) } else { Err(topics.to_string()) }
+    });
+
+    let seek = json!({"group": "mailer", "to": "end", "topics": ["shop.orders"],
+        "streams": ["shop/plain"]});
+    let offsets = &browser.succeed("POST", "/page/api/seek-group", &seek.to_string())["offsets"];
+    assert_eq!(json!([offsets[0]["topic"], offsets[0]["partition"]]), json!(["shop.orders", 0]));
+    assert_eq!(json!([offsets[1]["stream"], offsets[1]["topic"]]), json!(["shop/plain", null]));
+}
+
+#[test]
 fn a_token_sees_only_its_prefixes() {
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");

@@ -195,7 +195,7 @@ fn other_commands_are_refused_at_once() {
         ("r", "read --follow", "log as a whole"),
         ("r", "read --follow --stream shop/orders-cards", "no permission"),
         ("a", "read --follow --topic shop.orders", "no permission"),
-        ("r", "topic delete shop.orders", "no permission"),
+        ("r", "topic delete shop.orders", "to create or delete the topic \"shop.orders\""),
         ("r", "stream delete shop/orders~1", "no permission"),
         ("a", "topic list", "no permission"),
         ("a", "group list", "no permission"),

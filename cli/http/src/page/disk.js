@@ -65,13 +65,13 @@ function show({ entries, other_streams, other_bytes, replicas, missing }) {
 function entryRow(entry, bytesMax) {
     const { name, kind } = entry;
     // Streams can be named like partitions without having a name in Kafka.
-    const topic = /^[\w/-]+$/.test(name) ? linkToTopic(name.replaceAll("/", ".")) : linkToStreams(name);
+    const topic = entry.topic ? linkToTopic(entry.topic) : linkToStreams(name);
     const href = { prefix: linkToDisk(name), topic, stream: linkToStream(name) }[kind];
     const bar = element("progress", { max: String(bytesMax), value: String(entry.bytes), "aria-hidden": "true" });
     return element(
         "tr",
         {},
-        element("th", { scope: "row" }, href ? element("a", { class: "name", href }, ...markedText(name)) : "All others"),
+        element("th", { scope: "row" }, href ? element("a", { class: "name", href }, ...markedText(entry.topic ?? name)) : "All others"),
         element("td", { class: "optional" }, kind),
         numberCell(number(entry.streams)),
         numberCell(bytes(entry.bytes)),

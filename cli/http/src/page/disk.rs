@@ -1,6 +1,7 @@
 //! `/page/api/disk`: what fills the disks of all nodes, for `disk.js`.
 
 use axum::http::Uri;
+use cairnlog_kafka::topic_of_stream;
 use cairnlog_server::frontend::Permissions;
 use serde_json::{Value, json};
 
@@ -19,6 +20,11 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions, uri: 
     };
 
     let mut json = json!(usage.largest);
+    for (at, entry) in usage.largest.entries.iter().enumerate() {
+        if json["entries"][at]["kind"] == "topic" {
+            json["entries"][at]["topic"] = json!(topic_of_stream(&entry.name));
+        }
+    }
     json["missing"] = json!(usage.missing);
     json["replicas"] = json!(usage.replicas);
     for (at, replica) in usage.replicas.iter().enumerate() {

@@ -193,6 +193,8 @@ export interface DiskUsage {
 
 export interface UsageEntry {
     name: string;
+    /** The name for Kafka's clients, if the entry is a topic that has one. */
+    topic?: string | null;
     kind: string;
     streams: number;
     bytes: number;
@@ -421,7 +423,7 @@ export interface GroupOffset {
 
 /** `page/api/seek-group` and `page/api/preview-delete-group`. */
 export interface GroupChange {
-    offsets: { stream: string; before: number | null; after: number | null }[];
+    offsets: { stream: string; topic: string | null; partition: number | null; before: number | null; after: number | null }[];
     /** In a dry run, why the change itself would be refused. */
     refusal?: string;
     omitted: number;

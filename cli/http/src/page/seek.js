@@ -12,6 +12,9 @@ import { plainText } from "./text.js";
 
 const TARGETS = { start: "The oldest record", end: "The end", time: "A time", offset: "An offset" };
 
+/** @param {{ stream: string, topic: string | null, partition: number | null }} row */
+const placeOf = ({ stream, topic, partition }) => (topic ? `Partition ${partition} of ${topic}` : `Stream ${stream}`);
+
 /**
  * @param {Group} group
  * @param {() => void} onDone
@@ -22,8 +25,8 @@ export function openSeek(group, onDone) {
     for (const { topic } of group.offsets) {
         if (topic !== null) scopes.set(`Topic ${topic}`, { topics: [topic] });
     }
-    for (const { topic, partition, stream } of group.offsets) {
-        scopes.set(topic === null ? `Stream ${stream}` : `Partition ${partition} of ${topic}`, { streams: [stream] });
+    for (const row of group.offsets) {
+        scopes.set(placeOf(row), { streams: [row.stream] });
     }
     const scope = element("select", {}, ...[...scopes.keys()].map((value) => new Option(plainText(value), value)));
     const target = element("select", {}, ...Object.entries(TARGETS).map(([value, text]) => new Option(text, value)));
@@ -45,7 +48,7 @@ export function openSeek(group, onDone) {
             /** @type {GroupChange} */
             const moved = await change("POST", "page/api/seek-group", { ...request, offsets });
             const other = moved.offsets.find(({ stream, after }) => Object.hasOwn(offsets, stream) && offsets[stream] !== after);
-            return other && `the new offset in ${other.stream} is ${number(other.after ?? 0)}, unlike in the preview`;
+            return other && `${placeOf(other)}: the new offset is ${number(other.after ?? 0)}, unlike in the preview`;
         }
         return planOf(preview, `This sets ${countOf(preview)}. A lower offset repeats records, and a higher one skips them.`, apply);
     }
@@ -77,9 +80,9 @@ const countOf = ({ offsets, omitted }) => plural(offsets.length + omitted, "offs
  * @returns {Plan}
  */
 function planOf({ offsets, omitted, refusal }, text, apply) {
-    const heads = ["Stream", "From", "To"].map((head, at) => element("th", { scope: "col", class: at > 0 && "number" }, head));
-    const rows = offsets.map(({ stream, before, after }) => {
-        return element("tr", {}, rowHead(nameElement(stream)), offsetCell(before), offsetCell(after));
+    const heads = ["Offset in", "From", "To"].map((head, at) => element("th", { scope: "col", class: at > 0 && "number" }, head));
+    const rows = offsets.map((row) => {
+        return element("tr", {}, rowHead(nameElement(placeOf(row))), offsetCell(row.before), offsetCell(row.after));
     });
     const table = element("table", {}, element("thead", {}, element("tr", {}, ...heads)), element("tbody", {}, ...rows));
     return {

@@ -94,8 +94,8 @@ pub(super) async fn preview_stream(
     client: &Client,
     request: PreviewStream,
 ) -> Result<Preview, OperatorError> {
-    client.check(Permission::Manage, &request.stream)?;
-    client.check(Permission::Read, &request.stream)?;
+    client.check_stream(Permission::Manage, &request.stream)?;
+    client.check_stream(Permission::Read, &request.stream)?;
     let info = client.streams().look(&request.stream, StreamUse::Look).await?;
     if let Some(ambiguous) = NamedStream::literal(request.stream).ambiguity(&info) {
         let text = format!("{}: change the topic instead", ambiguous.describe());

@@ -272,11 +272,12 @@ impl Permissions {
     /// The error for a permission that the token file does not grant.
     fn denial(&self, permission: Permission, names: Names<'_>) -> PermissionDenied {
         let (Names::One(stream) | Names::Prefix(stream)) = names;
-        let is_prefix = matches!(names, Names::Prefix(_));
+        let subject =
+            if matches!(names, Names::Prefix(_)) { Subject::Prefix } else { Subject::Stream };
         let lack = if self.is_revoked() { Lack::ValidToken } else { Lack::Permission };
         let lack = if self.is_unavailable() { Lack::AvailableToken } else { lack };
         let token_name = self.file_token().map(|token| token.name.clone());
-        PermissionDenied { permission, stream: stream.to_owned(), is_prefix, lack, token_name }
+        PermissionDenied { permission, stream: stream.to_owned(), subject, lack, token_name }
     }
 
     /// Requires the right to an operation on the stream with this full name.
@@ -333,7 +334,7 @@ impl Permissions {
         Err(PermissionDenied {
             permission,
             stream: stream.to_owned(),
-            is_prefix: false,
+            subject: Subject::Stream,
             lack,
             token_name: None,
         })
@@ -435,9 +436,9 @@ fn grants(token: &Token, permission: Permission, names: Names<'_>) -> bool {
 pub struct PermissionDenied {
     /// The permission that the operation requires.
     pub permission: Permission,
-    /// The stream, or the prefix, that the operation is about.
+    /// The stream, the prefix or the topic that the operation is about.
     pub stream: String,
-    is_prefix: bool,
+    subject: Subject,
     lack: Lack,
     token_name: Option<String>,
 }
@@ -449,6 +450,20 @@ impl PermissionDenied {
     pub fn is_unavailable(&self) -> bool {
         self.lack == Lack::AvailableToken
     }
+
+    /// The same error for a client that has named a topic, not the stream of its partition.
+    #[must_use]
+    pub fn for_topic(self, topic: String) -> PermissionDenied {
+        PermissionDenied { stream: topic, subject: Subject::Topic, ..self }
+    }
+}
+
+/// What the name in a [`PermissionDenied`] stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Subject {
+    Stream,
+    Prefix,
+    Topic,
 }
 
 /// What the client lacks, which selects the error message.
@@ -468,7 +483,11 @@ impl fmt::Display for PermissionDenied {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verb = self.permission.verb();
         let stream = &self.stream;
-        let what = if self.is_prefix { "all streams with the prefix" } else { "the stream" };
+        let what = match self.subject {
+            Subject::Stream => "the stream",
+            Subject::Prefix => "all streams with the prefix",
+            Subject::Topic => "the topic",
+        };
         match self.lack {
             Lack::Permission => {
                 write!(formatter, "the token has no permission to {verb} {what} {stream:?}")?;

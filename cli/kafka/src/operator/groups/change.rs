@@ -11,7 +11,9 @@ use super::messages::{
 };
 use super::report::{look_up, members_of, no_such_group};
 use crate::broker::Client;
-use crate::groups::{Committed, GroupStreams, Groups, Subscriptions, is_listed, move_consumer};
+use crate::groups::{
+    Committed, GroupStreams, Groups, Subscriptions, is_listed, move_consumer, topic_partition,
+};
 use crate::names::{partition_of_stream, signed, topic_stream};
 use crate::offsets;
 use crate::operator::OperatorError;
@@ -167,7 +169,7 @@ impl<'a> Selection<'a> {
             selection.names.extend(partitions);
         }
         for stream in streams {
-            client.check(Permission::Read, stream)?;
+            client.check_stream(Permission::Read, stream)?;
             selection.names.insert(client.streams().look(stream, StreamUse::Look).await?.name);
         }
         if selection.names.is_empty() {
@@ -253,7 +255,8 @@ fn add_moves(change: &mut GroupChange, moves: Moves) {
             continue;
         }
         let before = info.consumers.first().map(|position| Committed::of(position).offset);
-        change.offsets.push(OffsetChange { stream: info.name, before, after });
+        let (topic, partition) = topic_partition(&info.name).filter(|_| is_listed(&info)).unzip();
+        change.offsets.push(OffsetChange { stream: info.name, topic, partition, before, after });
     }
 }
 

@@ -217,6 +217,10 @@ pub struct GroupChange {
 pub struct OffsetChange {
     /// The name of the stream.
     pub stream: String,
+    /// Its topic, if it is a partition.
+    pub topic: Option<String>,
+    /// Its number in that topic.
+    pub partition: Option<i32>,
     /// The offset that the group had.
     pub before: Option<i64>,
     /// The offset that it has now.
