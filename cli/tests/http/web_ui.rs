@@ -370,8 +370,10 @@ fn a_token_sees_only_its_prefixes() {
     }
 
     let blind = Browser { node: &node, token: Some(&blind) };
-    assert_eq!(blind.tree(""), json!([]));
-    assert_eq!(blind.get("lag", &[])["total"], 0);
+    for route in ["tree", "lag", "topics", "groups"] {
+        let (status, reason) = blind.send("GET", &format!("/page/api/{route}"), "");
+        assert!(status == 403 && reason.contains("may not list"), "{route}: {reason}");
+    }
     for path in ["/page/api/tree", "/page/api/lag", "/page/api/disk"] {
         assert_eq!(Browser::of(&node).send("GET", path, "").0, 401);
     }

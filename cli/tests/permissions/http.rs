@@ -49,19 +49,19 @@ const CASES: &[Case] = &[
     case("GET /page/api/cluster").filtered().shown_to_monitor(),
     case("GET /page/api/disk").filtered().shown_to_monitor(),
     case("GET /page/api/disk?prefix=treasury/").filtered().shown_to_monitor(),
-    case("GET /page/api/lag").filtered(),
-    case("GET /page/api/tree").filtered(),
-    case("GET /page/api/tree?prefix=treasury/").filtered(),
+    case("GET /page/api/lag").filtered().refused_to_monitor(),
+    case("GET /page/api/tree").filtered().refused_to_monitor(),
+    case("GET /page/api/tree?prefix=treasury/").filtered().refused_to_monitor(),
     case("GET /page/api/consumers?stream=treasury/ledger").needs(&[Read]),
-    case("GET /page/api/tree?sort=-bytes").filtered(),
+    case("GET /page/api/tree?sort=-bytes").filtered().refused_to_monitor(),
     case("GET /page/api/clients").needs(&[Manage]).by_prefix().shown_to_monitor(),
-    case("GET /page/api/topics").filtered(),
+    case("GET /page/api/topics").filtered().refused_to_monitor(),
     case("GET /page/api/tokens").needs(&[Read]).by_prefix().shown_to_monitor(),
     case("GET /page/api/topic?topic=treasury.coins").needs(&[Read]),
     case("POST /page/api/search").needs(&[Read]).headers(JSON).body(r#"{"source":{"topic":"treasury.coins"}}"#),
     case("POST /page/api/search").needs(&[Read]).headers(JSON).body(r#"{"source":{"stream":"treasury/ledger"},"text":"o"}"#),
     case("POST /page/api/choose-partition").needs(&[Append]).headers(JSON).body(r#"{"topic":"treasury.coins","key":"a"}"#),
-    case("GET /page/api/groups").filtered(),
+    case("GET /page/api/groups").filtered().refused_to_monitor(),
     case("GET /page/api/group?group=billing").outsider_gets(Some(404)),
     case("GET /page/api/lag?topic=treasury.coins").needs(&[Read]),
     case("POST /page/api/preview-topic").needs(&[Manage]).headers(JSON).body(r#"{"topic":"treasury.coins","change":"delete"}"#),
@@ -132,6 +132,8 @@ struct Case {
     exact_status: Option<u16>,
     /// Otherwise a monitor is an outsider.
     is_shown_to_monitor: bool,
+    /// Whether a monitor is refused, although an outsider is not.
+    is_refused_to_monitor: bool,
 }
 
 const fn case(request: &'static str) -> Case {
@@ -143,6 +145,7 @@ const fn case(request: &'static str) -> Case {
         outsider_status: Some(403),
         exact_status: None,
         is_shown_to_monitor: false,
+        is_refused_to_monitor: false,
     }
 }
 
@@ -179,6 +182,10 @@ impl Case {
 
     const fn shown_to_monitor(self) -> Case {
         Case { is_shown_to_monitor: true, ..self }
+    }
+
+    const fn refused_to_monitor(self) -> Case {
+        Case { is_refused_to_monitor: true, ..self }
     }
 
     /// Each `GET` is also sent as `HEAD`.
@@ -349,6 +356,8 @@ fn check_refusals(server: &Server, nodes: &[&Node], invalid: &str, claim: &str) 
                     let response = send(node, &request, &monitor, &body);
                     assert_eq!(response.status, 200, "{case:?}");
                     assert!(!response.body.contains("doubloon"), "{case:?} shows a record");
+                } else if case.is_refused_to_monitor {
+                    assert_eq!(status(monitor), 403, "{case:?}");
                 } else if let Some(expected) = case.outsider_status {
                     assert_eq!(status(monitor), expected, "{case:?}");
                 }

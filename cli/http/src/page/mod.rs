@@ -16,6 +16,7 @@ use cairnlog_kafka::operator::groups::{DeleteGroup, ListGroups, PreviewDeleteGro
 use cairnlog_kafka::operator::preview::PreviewStream;
 use cairnlog_kafka::operator::topics::{ChangeTopic, ListTopics, PreviewTopic};
 use cairnlog_kafka::operator::{ListClients, Operator};
+use cairnlog_server::frontend::{Permissions, forwarded_token};
 
 pub(super) use self::files::File;
 use self::operator::{
@@ -95,6 +96,17 @@ impl Route {
     }
 }
 
+/// Refuses a list that would be empty whatever the log has, because that would mislead.
+fn check_may_list(permissions: &Permissions) -> Result<(), HttpError> {
+    let token = forwarded_token(permissions);
+    if token.is_none_or(|token| !token.read.is_empty() || !token.read_exact.is_empty()) {
+        return Ok(());
+    }
+    let message = "this token may not list streams, topics, groups or consumers here: that needs \
+                   --read. With --monitor, use commands such as `cairnlog topic list`";
+    Err(HttpError::new(StatusCode::FORBIDDEN, message))
+}
+
 /// Responds to a request for the API of the web UI.
 pub(super) async fn respond(
     context: &Context<'_>,
@@ -107,6 +119,9 @@ pub(super) async fn respond(
     route.check_method(&head.method)?;
     let uri = &head.uri;
     check_query_encoding(uri)?;
+    if matches!(route, Route::Groups | Route::Lag | Route::Topics | Route::Tree) {
+        check_may_list(context.permissions)?;
+    }
 
     let json = match route {
         Route::ChangeTopic => change::<ChangeTopic>(context, operator, &head, body).await?,

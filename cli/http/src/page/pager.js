@@ -1,6 +1,6 @@
 // A list that the server returns in pages, each of which has the cursor of the next one.
 
-import { get, messageOf } from "./api.js";
+import { get, isForbidden, messageOf } from "./api.js";
 import { element } from "./dom.js";
 import { number } from "./format.js";
 
@@ -37,7 +37,8 @@ export class Pager {
             this.error = "";
             this.isTurning = false;
         } catch (error) {
-            if (!signal.aborted) this.error = `This list cannot be updated. ${messageOf(error)} Retrying.`;
+            if (signal.aborted) return;
+            this.error = isForbidden(error) ? messageOf(error) : `This list cannot be updated. ${messageOf(error)} Retrying.`;
         }
     }
 
