@@ -10,8 +10,8 @@ use cairnlog_engine::Config;
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
 use serde_json::{Value, json};
 
-use super::{back_up, backup, object, restore};
-use crate::common::serving::{Node, serve_directory, text};
+use super::{back_up, backup, backup_status, object, restore};
+use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{
     NO_PACKING, Random, Scratch, assert_code, cairnlog, feed, lines_of, stdout_of,
 };
@@ -251,6 +251,49 @@ fn a_late_backup_lacks_the_records_of_added_partitions() {
     let said = place.restore("--topic grown", 1);
     assert!(said.contains(r#""grown~2" was deleted"#) && said.contains("its 4 records"), "{said}");
     assert!(!said.contains("grown~1"), "{said}");
+}
+
+/// The messages of `topic delete`.
+fn delete_topic(node: &Node, name: &str) -> String {
+    let output = node.client(&format!("topic delete {name}")).output().unwrap();
+    assert_code(&output, 0);
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn a_deletion_names_the_restore_only_if_there_is_a_backup() {
+    let place = Place::new();
+    place.run("topic create shop.orders");
+    assert!(!delete_topic(&place.node, "shop.orders").contains("restore"));
+
+    let url = place.path("backup").display().to_string();
+    let flags = ["--backup-to", &url, "--backup-keep-for", "30d"];
+    let node = serve_directory(&place.path("backed-up"), &flags);
+    eventually("a restorable backup", || {
+        let backup = backup_status(&node);
+        if backup["state"] == "restorable" { Ok(()) } else { Err(backup.to_string()) }
+    });
+    stdout_of(&mut node.client("topic create shop.orders"));
+    let said = delete_topic(&node, "shop.orders");
+    let expected = format!("restore --topic shop.orders --from {url}` can bring it back for 30d");
+    assert!(said.contains(&expected), "{said}");
+}
+
+#[test]
+fn a_restored_topic_grows_only_by_the_timestamps_that_it_lacked() {
+    let place = Place::new();
+    place.run("topic create shop.orders --partitions 1");
+    place.append("shop/orders", 0..3);
+    back_up(&mut place.node.client("backup"), place.path("backup"));
+    let bytes = |command: &str| object(&mut place.node.client(command), 0)["bytes"].as_u64();
+    let original = bytes("topic describe shop.orders").unwrap();
+
+    let said = place.restore("--topic shop.orders", 1);
+    assert!(said.contains(r#"topic "shop.orders" already exists"#), "{said}");
+    place.restore("--topic shop.orders --as shop.copy", 0);
+    assert_eq!(bytes("topic describe shop.copy"), Some(original + 3 * 8));
+    assert_eq!(bytes("topic delete shop.copy"), Some(original + 3 * 8));
+    assert_eq!(bytes("topic delete shop.orders"), Some(original));
 }
 
 #[test]
