@@ -20,6 +20,8 @@ LINE_BYTES = 20_000
 APPEND_BYTES_MAX = 16 * MIB
 # Packing may free another segment after the first refusals.
 REFUSED_SECONDS = 10
+# By then, the leader must either name a full disk or accept appends again.
+UNEXPLAINED_SECONDS_MAX = 120
 # The reserve, the next segment and the dead records in the newest ones take less than this.
 OVERHEAD_BYTES = 6 * 64 * MIB
 
@@ -38,18 +40,26 @@ def append(stream: str, lines: str) -> bool:
     return attempt("cairnlog", "append", "--stream", stream, "--timeout", 5, lines=lines).returncode == 0
 
 
+def is_full(cluster: Cluster, refused_seconds: float) -> bool:
+    if refused_seconds < REFUSED_SECONDS:
+        return False
+    if any(log["refuses_because"] for log in cluster.leaders().values()):
+        return True
+    assert refused_seconds < UNEXPLAINED_SECONDS_MAX, "appends fail, but no disk is full"
+    return False
+
+
 def fill(cluster: Cluster, size: int, notes: set[str]) -> int:
     """Appends until the cluster refuses. Returns the bytes that it has acknowledged, and adds to the acknowledged `notes`."""
     change("topic", "create", "dump")
     stored, accepted_at = 0, time.monotonic()
-    while time.monotonic() < accepted_at + REFUSED_SECONDS:
+    while not is_full(cluster, time.monotonic() - accepted_at):
         if append("dump", junk(size)):
             stored, accepted_at = stored + size, time.monotonic()
             if append("notes", note := os.urandom(8).hex()):
                 notes.add(note)
         elif size > LINE_BYTES:
             size, accepted_at = max(size // 16, LINE_BYTES), time.monotonic()
-    wait_while(lambda: "" if any(log["refuses_because"] for log in cluster.leaders().values()) else "no disk is full")
     return stored
 
 
