@@ -361,7 +361,7 @@ fn equal_options_are_stored_once() {
         let settings = StreamSettings::default();
         let create =
             Operation::Create { stream: stream.clone(), time_ms: 1, settings, branch: None };
-        let options = crate::streams::OptionsChange::default().note("n", text);
+        let options = OptionsChange::default().note("n", text);
         for operation in [create, Operation::Configure { stream, options }] {
             let lsn = table.end_lsn();
             table.apply_operation(lsn, &operation);
