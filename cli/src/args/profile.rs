@@ -30,7 +30,7 @@ const SYSTEM_FOLDER: &str = "/etc/cairnlog";
 const KEYS: [&str; 4] = ["server", "tls_dir", "token", "secret_file"];
 
 /// The commands that can delete data or change the cluster, by their last words.
-const DESTRUCTIVE: [&str; 22] = [
+const DESTRUCTIVE: [&str; 23] = [
     "abort",
     "accept-loss",
     "close",
@@ -43,6 +43,7 @@ const DESTRUCTIVE: [&str; 22] = [
     "grow",
     "handover",
     "log create",
+    "log tier",
     "member",
     "promote",
     "remove-consumer",
@@ -115,10 +116,13 @@ fn source_of(id: &str, command: &Command, matches: &ArgMatches) -> Option<ValueS
 /// The name of the profile that applies to this command, if one does (PROFILE-1).
 fn chosen_profile(command: &Command, matches: &ArgMatches) -> Result<Option<PathBuf>, Failure> {
     let Some(source) = source_of("profile", command, matches) else { return Ok(None) };
-    let Some(name) = matches.get_one::<OsString>("profile").filter(|name| !name.is_empty()) else {
-        return Ok(None);
-    };
+    let Some(name) = matches.get_one::<OsString>("profile") else { return Ok(None) };
     let is_variable = source == ValueSource::EnvVariable;
+    if name.is_empty() {
+        // With `--profile "$UNSET"`, a script would act on the cluster of CAIRNLOG_SERVER.
+        let text = "--profile is empty: specify the name of a profile, or omit the flag";
+        return if is_variable { Ok(None) } else { Err(text.into()) };
+    }
     if command.get_name() == "ready" {
         // As for `serve`, CAIRNLOG_HTTP wins over the file, unless a flag has named that file.
         let is_overridden = source_of("http", command, matches).is_some_and(|http| http >= source);
