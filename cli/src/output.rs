@@ -2,6 +2,10 @@
 //!
 //! Standard output bypasses the line buffer of `std`, which would split large writes. Errors on
 //! standard error are ignored.
+//!
+//! Invariants
+//!  OUTPUT-1. A closed pipe ends only a command that prints records or pages. Any other command
+//!      finishes its work, and keeps its exit code. Tests: tests/commands/closed_output.rs.
 
 pub(crate) mod human;
 mod table;
@@ -16,7 +20,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::Value;
 
 use crate::args::Format;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 pub(crate) use table::{Columns, table};
 
 /// Size of the buffer for standard output.
@@ -79,8 +83,17 @@ pub(crate) fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
-/// Prints the result of a command. Only a terminal gets it [escaped](escape_for_terminal).
+/// Prints the result of a command, and ignores a closed pipe (OUTPUT-1).
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
+    match print_or_end(text) {
+        Err(failure) if failure.exit == Exit::Done => Ok(()),
+        result => result,
+    }
+}
+
+/// Prints a text without whose reader the command must not go on: a closed pipe is a failure with
+/// the exit code 0. Only a terminal gets the text [escaped](escape_for_terminal).
+pub(crate) fn print_or_end(text: &str) -> Result<(), Failure> {
     if is_terminal() { print_unescaped(&escape_for_terminal(text)) } else { print_unescaped(text) }
 }
 

@@ -381,7 +381,6 @@ fn run_prune(args: &BackupPruneArgs, completeness: &Completeness) -> Result<(), 
     progress.clear();
     let logs = logs.map_err(|error| backup_failure(url, &error))?;
 
-    // The messages come first, because a closed pipe ends the command.
     for log in &logs {
         report_forks(log, args);
         if let Some(lsn) = log.horizon_lsn.filter(|_| !args.confirm) {

@@ -6,7 +6,7 @@
 //!      it for the change. Test: `what_cannot_be_undone_needs_confirm` in
 //!      tests/commands/confirmation.rs.
 
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::print_message;
 
 /// Gives a preview its last line and its exit code. `printed` is the result of printing it.
@@ -20,14 +20,11 @@ pub(super) fn end_preview_with(
     printed: Result<(), Failure>,
     is_dry_run: bool,
 ) -> Result<(), Failure> {
+    printed?;
     let line = format!("nothing was changed: to apply this, run the command again with {flag}");
-    match printed {
-        // A closed pipe has the exit code 0, so it must not end the command here.
-        Err(failure) if failure.exit != Exit::Done => Err(failure),
-        _ if is_dry_run => {
-            print_message(format_args!("{line} instead of --dry-run"));
-            Ok(())
-        }
-        _ => Err(Failure::no(line)),
+    if !is_dry_run {
+        return Err(Failure::no(line));
     }
+    print_message(format_args!("{line} instead of --dry-run"));
+    Ok(())
 }

@@ -59,7 +59,13 @@ fn create(args: &GrantArgs) -> Result<(), Failure> {
         // Every entry needs the hash of a secret, but nobody learns this one.
         return output::print(&format!("added the entry {name:?}{next_step}\n"));
     }
-    output::print(&format!("{secret}\n"))
+    // This is the only copy of the secret, so a closed pipe is an error too.
+    output::print_or_end(&format!("{secret}\n")).map_err(|_| {
+        Failure::from(format!(
+            "the token {name:?} exists, but its secret cannot be written to standard output: \
+             revoke the token, and create it again"
+        ))
+    })
 }
 
 fn grant(args: &GrantArgs) -> Result<(), Failure> {

@@ -4,6 +4,7 @@ mod bench;
 mod buffer;
 mod by_time;
 mod can_stop;
+mod closed_output;
 mod confirmation;
 mod connecting;
 mod credentials;

@@ -75,11 +75,9 @@ pub(super) fn run(args: &CompactArgs, cluster: &Cluster) -> Result<(), Failure> 
         for log in logs {
             log.client.close().await;
         }
-        let printed =
-            print_as(format, &escape_controls(&text), &json!({"done": is_done, "logs": json}));
-        // Errors of the output are ignored before a failure: a closed pipe would give exit code 0.
+        print_as(format, &escape_controls(&text), &json!({"done": is_done, "logs": json}))?;
         if is_done {
-            printed
+            Ok(())
         } else {
             Err(Failure::no("not all nodes have compacted: remove the cause, and run this again"))
         }

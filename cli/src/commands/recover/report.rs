@@ -84,7 +84,7 @@ impl Report {
             return Ok(());
         }
         // A closed pipe must not end a recovery with the exit code 0.
-        output::print(&escape_controls(&self.text))
+        output::print_or_end(&escape_controls(&self.text))
             .map_err(|_| "nothing was changed, because the plan cannot be printed".into())
     }
 

@@ -41,7 +41,7 @@ pub(super) fn run(cluster: &Cluster) -> Result<(), Failure> {
             let page = output::escape_for_terminal(&text).replace('\n', LINE_END);
             output::print_unescaped(&format!("{CURSOR_HOME}{page}{PAGE_END}"))?;
         } else {
-            output::print(&format!("{text}\n"))?;
+            output::print_or_end(&format!("{text}\n"))?;
         }
         std::thread::sleep(INTERVAL.saturating_sub(round_start.elapsed()));
     }

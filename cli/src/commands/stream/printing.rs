@@ -8,7 +8,7 @@ use crate::args::Format;
 use crate::commands::facts::{self, plain};
 use crate::exit::Failure;
 use crate::output::human::{seconds, size, time};
-use crate::output::{Columns, escape_controls, is_terminal, print, table};
+use crate::output::{Columns, escape_controls, is_terminal, print, print_or_end, table};
 
 const LIST_HEADS: [&str; 7] = ["name", "first", "next", "size", "keeps", "created", "state"];
 
@@ -181,5 +181,5 @@ fn print_each<T: Serialize>(
         Format::Json => format!("{}\n", json!(item)),
         Format::Text => escape_controls(&text(item)) + "\n",
     };
-    print(&items.iter().map(line).collect::<String>())
+    print_or_end(&items.iter().map(line).collect::<String>())
 }
