@@ -91,6 +91,18 @@ fn consumers_hear_what_they_miss(place: &[&str]) {
     assert_eq!(listed(), "");
 }
 
+#[test]
+fn only_an_append_advises_to_create_a_missing_stream() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    stdout_of(&mut cairnlog("stream create a", &log));
+    for words in ["stream delete b", "stream describe b", "read --stream b"] {
+        let message = refused(&mut cairnlog(words, &log), 1);
+        assert!(message.trim_end().ends_with("there is no stream \"b\""), "{words}: {message}");
+    }
+    assert!(refused(&mut cairnlog("append --stream b", &log), 1).contains("add --create"));
+}
+
 /// `orders/eu` has numbers and keeps them for 7 days, `orders/us` has words.
 fn settings_stay_unless_they_are_named(place: &[&str]) {
     let set = |name: &str, args: &[&str]| stream("set", name, &[place, args].concat());
@@ -123,7 +135,7 @@ fn streams_work(place: &[&str]) {
         append
     };
     let said = refused(&mut to("orders/eu"), 1);
-    assert!(said.contains("there is no stream \"orders/eu\""), "{said}");
+    assert!(said.contains("there is no stream \"orders/eu\"; create it first"), "{said}");
     stdout_of(&mut stream("create", "orders/eu", &[place, &["--keep-for", "7d"]].concat()));
     assert!(refused(&mut stream("create", "orders/eu", place), 1).contains("already exists"));
     text(feed(&mut to("orders/eu"), lines.as_bytes()));

@@ -656,7 +656,7 @@ fn the_name_of_a_topic_leads_to_its_stream() {
         ("stream info orders.eu", "the stream \"orders/eu\""),
         ("stream close orders.eu", "the stream \"orders/eu\""),
         ("read --stream orders.eu", "`cairnlog topic describe orders.eu`"),
-        ("stream info orders.us", "create it first"),
+        ("stream info orders.us", "there is no stream \"orders.us\""),
     ] {
         let (status, said) = Typing::start(cairnlog(words, &scratch.log())).end();
         assert!(status.code() == Some(1) && said.contains(advice), "{words}: {said}");

@@ -39,7 +39,7 @@ pub enum StreamError {
     )]
     Name(String),
     /// There is no stream with this name. Create it, or list the streams to check the name.
-    #[error("there is no stream {}: create it first", Quoted(.0))]
+    #[error("there is no stream {}", Quoted(.0))]
     Unknown(String),
     /// The stream was deleted. Its name can be used for a new one.
     #[error("the stream {0:?} was deleted: create it to use the name again")]

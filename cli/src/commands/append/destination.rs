@@ -122,6 +122,9 @@ impl Destination {
                     Some(_) => Failure::no(format!(
                         "there is no stream {name:?}, but a topic: use --topic {name}"
                     )),
+                    None if matches!(error, ClientError::Stream(StreamError::Unknown(_))) => {
+                        Failure::from(error).with_note("create it first, or add --create")
+                    }
                     None => error.into(),
                 });
             }
