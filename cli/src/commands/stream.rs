@@ -123,7 +123,7 @@ fn run_at(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
     let (target, stream) = command.target_and_stream();
     Streams::with(location, access_of(command), |streams| {
         if let StreamCommand::RemoveConsumer { consumer, dry_run: true, .. } = command {
-            let offset = offset_to_delete(streams, stream, consumer)?;
+            let offset = offset_to_delete(&streams.consumers(stream)?, consumer)?;
             return preview::print_offset(consumer, offset, target.format);
         }
         let warning = stream.and_then(|name| partition::warning(streams, command, name));
@@ -222,27 +222,24 @@ fn execute(
             Ok(())
         }
         StreamCommand::RemoveConsumer { consumer, .. } => {
-            let offset = offset_to_delete(streams, name, consumer)?;
+            let known = streams.consumers(name)?;
+            // A token that may not read the stream sees no consumer. Its refusal must come first.
             streams.append(append.removing_consumer(consumer))?;
-            if let Some(offset) = offset {
-                print_message(format_args!("deleted offset {offset} of the consumer {consumer:?}"));
-            }
+            let offset = offset_to_delete(&known, consumer)?;
+            print_message(format_args!("deleted offset {offset} of the consumer {consumer:?}"));
             Ok(())
         }
         StreamCommand::AcceptLoss(_) => streams.append(append.accepting_loss()),
     }
 }
 
-/// The consumer's committed offset in the stream `name`, or in the whole log for `None`. Warns if
-/// it has none.
-fn offset_to_delete(
-    streams: &Streams<'_>,
-    name: Option<&str>,
-    consumer: &str,
-) -> Result<Option<u64>, Failure> {
-    let known = streams.consumers(name)?;
-    warn_if_unknown_consumer(&known, consumer, "has no committed offset to delete");
-    Ok(known.iter().find(|known| known.name == consumer).map(|known| known.next))
+/// The committed offset of `consumer`. Fails if it is not in `known`.
+fn offset_to_delete(known: &[ConsumerInfo], consumer: &str) -> Result<u64, Failure> {
+    let Some(found) = known.iter().find(|known| known.name == consumer) else {
+        let remark = "has no committed offset to delete";
+        return Err(Failure::no(describe_unknown_consumer(known, consumer, remark)));
+    };
+    Ok(found.next)
 }
 
 /// Changes the settings that the user has specified, and keeps the others.
@@ -321,13 +318,16 @@ fn check_json(streams: &Streams<'_>, info: &StreamInfo) -> Result<(), Failure> {
 /// If `consumer` is not in `known`, prints `remark` and lists the known consumers, so that the user
 /// notices a typo.
 pub(super) fn warn_if_unknown_consumer(known: &[ConsumerInfo], consumer: &str, remark: &str) {
-    if known.iter().any(|known| known.name == consumer) {
-        return;
+    if !known.iter().any(|known| known.name == consumer) {
+        print_message(describe_unknown_consumer(known, consumer, remark));
     }
+}
+
+fn describe_unknown_consumer(known: &[ConsumerInfo], consumer: &str, remark: &str) -> String {
     let names = known.iter().take(LISTED_CONSUMERS_MAX).map(|known| format!("{:?}", known.name));
     let names: Vec<String> = names.collect();
     let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    print_message(format_args!("consumer {consumer:?} {remark}; other consumers: {names}"));
+    format!("consumer {consumer:?} {remark}; other consumers: {names}")
 }
 
 /// Names the records that were removed before the consumer had processed them, if there are any.

@@ -214,13 +214,14 @@ fn dry_runs_of_erasures_and_offsets_change_no_file() {
     let before = contents(&log);
     for (command, expected) in [
         ("stream remove-consumer a --consumer mailer", "would delete offset 2 "),
-        ("stream remove-consumer --consumer mailer", "would delete no offset "),
         ("stream erase a", "with 3 records"),
         ("compact", "no way back"),
     ] {
         let printed = text(cairnlog(command, &log).arg("--dry-run").output().unwrap());
         assert!(printed.contains(expected), "{command}: {printed}");
     }
+    let unknown = cairnlog("stream remove-consumer --consumer mailer --dry-run", &log);
+    assert_says(unknown, 1, "no committed offset to delete");
     assert_says(cairnlog("stream erase b --dry-run", &log), 1, "\"b\"");
     assert_says(cairnlog("stream erase --dead-for 25 --dry-run", &log), 2, "has no unit");
     assert!(contents(&log) == before);

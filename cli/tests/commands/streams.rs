@@ -82,7 +82,9 @@ fn consumers_hear_what_they_miss(place: &[&str]) {
     assert!(listed().starts_with("archive 9 "), "{}", listed());
     let back = said(&mut at("commit-log", "", "--consumer archive --next 3"));
     assert!(back.contains("from 9 to 3"), "{back}");
-    let unknown = said(&mut at("remove-consumer", "", "--consumer mailer"));
+    let unknown = at("remove-consumer", "", "--consumer mailer").output().unwrap();
+    assert_code(&unknown, 1);
+    let unknown = complaint(&unknown);
     assert!(
         unknown.contains("no committed offset to delete; other consumers: \"archive\""),
         "{unknown}"

@@ -55,13 +55,9 @@ fn count(
 }
 
 /// Prints what `stream remove-consumer` would delete.
-pub(super) fn print_offset(
-    consumer: &str,
-    offset: Option<u64>,
-    format: Format,
-) -> Result<(), Failure> {
-    let deleted = offset.map_or("no offset".to_owned(), |offset| format!("offset {offset}"));
-    let text = format!("would delete {deleted} of the consumer {consumer:?}\n{NOTHING_CHANGED}\n");
+pub(super) fn print_offset(consumer: &str, offset: u64, format: Format) -> Result<(), Failure> {
+    let text =
+        format!("would delete offset {offset} of the consumer {consumer:?}\n{NOTHING_CHANGED}\n");
     print_as(format, &text, &json!({"done": false, "next": offset}))
 }
 
