@@ -229,7 +229,13 @@ fn execute(
             print_message(format_args!("deleted offset {offset} of the consumer {consumer:?}"));
             Ok(())
         }
-        StreamCommand::AcceptLoss(_) => streams.append(append.accepting_loss()),
+        StreamCommand::AcceptLoss(_) => {
+            streams.append(append.accepting_loss())?;
+            print_message(
+                "if this log stores tokens, they are now suspended: see `cairnlog token resume`",
+            );
+            Ok(())
+        }
     }
 }
 

@@ -330,7 +330,7 @@ fn a_lost_revocation_revives_no_token() {
     wait_for_suspended(&node, 2);
     node.kill();
     let node = start_without_mark(&[]);
-    run(&node, "stream accept-loss", &[]);
+    assert!(messages(node.client("stream accept-loss"), 0).contains("token resume"));
     node.stop();
 
     let node = start_without_mark(&["--token-file", &file]);
