@@ -39,12 +39,14 @@ NODES = [1, 2, 3]
 TOPIC = "orders"
 PARTITIONS = 100
 # A record of 200 bytes begins with the time at which it was sent.
-RECORD = struct.Struct("d192x")
+RECORD = struct.Struct("d192s")
+# A node compresses large batches as they arrive. With a prime number of these, none repeats in a batch.
+FILLERS = [os.urandom(96).hex().encode() for _ in range(1009)]
 # The records that are sent and not yet received, at most.
 WINDOW = 10_000
 # The pace of the replay in records per second, so that both clusters get the same work.
 REPLAY_RATE = 20_000
-# Scrub and parity are on by default. Compression is not, for a log that was created without it.
+# The generator has turned both off. Scrub and parity are on by default.
 FLAGS = ["--compact=on", "--pack=on"]
 # The generated log has no parity, and is mostly uncompressed. An old log has done that work long ago, so it is made up
 # for at full speed. A follower prepares files of this length, and discards those that its leader's do not fit.
@@ -188,7 +190,7 @@ class Load:
                 raise TimeoutError(f"{len(latencies)} of {sent} records have arrived")
             due = min(int(elapsed * rate), len(latencies) + WINDOW) if elapsed < seconds else 0
             while sent < due:
-                value = RECORD.pack(time.monotonic())
+                value = RECORD.pack(time.monotonic(), FILLERS[sent % len(FILLERS)])
                 self.producer.produce(TOPIC, value, partition=sent % PARTITIONS)
                 sent += 1
             self.producer.poll(0)

@@ -6,6 +6,7 @@ Needs kcat, and the package confluent-kafka, which `.ci/clients` installs.
 """
 
 import argparse
+import base64
 import contextlib
 import json
 import os
@@ -80,7 +81,8 @@ def print_rates(what: str, count: int, kafka: list[float], rust: list[float]) ->
 
 def measure_rates(cluster: Cluster, rounds: int, record_bytes: int, count: int) -> None:
     lines = cluster.folder / "lines"
-    lines.write_text(("x" * record_bytes + "\n") * count)
+    # A node compresses large Kafka batches as they arrive, so equal lines would hardly reach the disk.
+    lines.write_bytes(b"".join(base64.b64encode(os.urandom(record_bytes))[:record_bytes] + b"\n" for _ in range(count)))
     produced, idempotent, spread, appended, consumed, read = [], [], [], [], [], []
     for turn in range(rounds):
         topic = cluster.create_topic(f"kafka-{record_bytes}-{turn}")
