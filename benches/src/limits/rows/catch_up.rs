@@ -89,6 +89,8 @@ impl CatchUp {
     fn fall_behind(&mut self) -> Result<(Follower, Instant)> {
         self.cluster.kill_node(FOLLOWER)?;
         fill(&self.cluster, BACKLOG_BYTES)?;
+        // The leader notices the kill only at a timeout, which can outlast the appends.
+        wait_for_follower(&self.cluster, FOLLOWER, START_MAX, |follower| !follower.is_connected)?;
         self.cluster.start_node(FOLLOWER)?;
         wait_for_follower(&self.cluster, FOLLOWER, START_MAX, |follower| follower.is_connected)
     }
