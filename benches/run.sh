@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
-# Measures all figures of README.md with one build, prints them as Markdown, and draws headline.svg.
+# Measures the figures of "The published run" in METHODS.md with one build, prints them as Markdown, and draws headline.svg.
 #
 #   benches/run.sh DIR
 #
-# DIR is a directory with 25 GB free on the disk to measure. The generated logs stay in DIR/aged-logs, and a later run reuses them.
+# DIR is a directory with 50 GB free on the disk to measure. The generated logs stay in DIR/aged-logs, and a later run reuses them.
 # The nodes with the aged log catch up in /dev/shm, where they need 15 GB. As root, the user `postgres` needs access to DIR.
 # DISK_CORE (default: 1) is the core that handles the disk's interrupts: see "Stalls of the host" in METHODS.md.
+# A measurement that fails does not stop the others, and makes the exit code 1.
 set -euo pipefail
+# No variable of the caller may become a setting, or stop a server as a misspelled one.
+unset "${!CAIRNLOG_@}"
 dir=$(realpath -e "${1:?usage: benches/run.sh DIR}")
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -34,6 +37,12 @@ section() {
 }
 
 "$cairnlog" --version
+
+status=0
+set +e
+trap 'status=1; echo "**Failed: line $LINENO of run.sh**"' ERR
+# Some programs handle Ctrl-C themselves, after which bash would go on.
+trap 'exit 130' INT
 
 section "Cluster"
 "$programs/servers" "${server_options[@]}" --rounds 5 --seconds 2 --headline benches/headline.svg
@@ -70,3 +79,6 @@ done
 section "An aged log"
 "$programs/aged" "${server_options[@]}" --keep "$dir/aged-logs" --sizes new,full --rounds 5 --only 01 --only 04 --only 06
 "$python" benches/aged.py "$cairnlog" "$dir/aged-logs/full-1/log" "$dir" --staging /dev/shm
+
+trap - ERR
+exit $status
