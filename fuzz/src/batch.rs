@@ -93,7 +93,10 @@ fn check_compaction(header: &BatchHeader, bytes: &[u8]) {
         let mut digest = LivingDigest::new(&live.records);
         digest.add(header, bytes).map(|()| digest.finish())
     };
-    assert_eq!(digest_of(&new.header, &new.bytes), digest_of(header, bytes), "B5");
+    // A compaction ends if a bundle of its input cannot be expanded, whatever it has made of it.
+    if let Ok(old_digest) = digest_of(header, bytes) {
+        assert_eq!(digest_of(&new.header, &new.bytes), Ok(old_digest), "B5");
+    }
 }
 
 fn check_header(header: &BatchHeader) {
