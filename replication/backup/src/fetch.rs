@@ -45,6 +45,11 @@ pub fn read_outline(store: &dyn Store) -> Result<Outline, BackupError> {
     outline_of(store, PageCache::default().load(store, MANIFEST))
 }
 
+/// Like [`read_outline`], but does not read the pages that an `earlier` outline has abridged.
+pub(super) fn reread_outline(store: &dyn Store, earlier: &Outline) -> Result<Outline, BackupError> {
+    outline_of(store, PageCache::knowing(earlier).load(store, MANIFEST))
+}
+
 /// Like [`read_outline`], but skips the old pages of a tiered log if the others are enough.
 pub(super) fn read_suffix(
     store: &dyn Store,

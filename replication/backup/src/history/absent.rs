@@ -5,9 +5,11 @@
 //!
 //! Bounds: the newest checkpoint of log 1, the objects after it, and one table of streams.
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::server::StreamHistory;
 use cairnlog_engine::streams::{LogEntry, LogList};
 
-use super::LogBackup;
+use super::{LogBackup, load};
 use crate::fetch::read_outline;
 use crate::logs::{LogStore, logs_in};
 use crate::store::{Store, StoreError};
@@ -57,6 +59,13 @@ fn find_absent_logs(store: &dyn Store) -> Result<Vec<u32>, RestoreError> {
         store: LogStore::new(store, 1),
     };
     let history = first.history_near(Target::End, |_: &str| false)?;
+    // Without an intact checkpoint, the replay would read the whole backup.
+    if history.end_lsn() == Lsn::FIRST
+        && let Some(newest) = first.checkpoints().next_back()
+        && !load(&first.store, newest, &mut StreamHistory::new(|_: &str| false))?
+    {
+        return Ok(Vec::new());
+    }
     let history = first.replay(history, Target::End, &mut |_| ())?.history;
     let Some(list) = history.log_list() else { return Ok(Vec::new()) };
     let logs = logs_in(store).map_err(BackupError::from)?;

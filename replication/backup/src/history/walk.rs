@@ -18,7 +18,7 @@ use cairnlog_format::batch::BatchHeader;
 
 use super::salvage::{intact_batches, read_damaged};
 use crate::elements::ElementCursor;
-use crate::fetch::{Fetched, fetch_object, if_usable, read_ahead, read_outline};
+use crate::fetch::{Fetched, fetch_object, if_usable, read_ahead, reread_outline};
 use crate::manifest::Object;
 use crate::outline::Outline;
 use crate::store::Store;
@@ -90,7 +90,7 @@ impl Walk<'_> {
         for run in outline.runs(self.store, is_wanted) {
             let newer = match run {
                 Err(BackupError::Busy) => {
-                    let newer = Some(read_outline(self.store)?);
+                    let newer = Some(reread_outline(self.store, outline)?);
                     Some(
                         newer
                             .filter(|newer| is_same_log(outline, newer))
@@ -123,15 +123,17 @@ impl Walk<'_> {
                 match content.transpose().map_err(BackupError::from)? {
                     None => self.lsns.start = self.lsns.start.max(object.end.lsn),
                     Some(Fetched::Intact(read)) => self.visit_intact(object, &read.content)?,
-                    Some(Fetched::Damaged { fault }) => match if_usable(read_outline(store))? {
-                        Some(newer)
-                            if is_same_log(outline, &newer)
-                                && !newer.lists(store, &object.name())? =>
-                        {
-                            return Ok(Some(newer));
+                    Some(Fetched::Damaged { fault }) => {
+                        match if_usable(reread_outline(store, outline))? {
+                            Some(newer)
+                                if is_same_log(outline, &newer)
+                                    && !newer.lists(store, &object.name())? =>
+                            {
+                                return Ok(Some(newer));
+                            }
+                            _ => self.visit_damaged(object, fault, outline.sparse.log_id)?,
                         }
-                        _ => self.visit_damaged(object, fault, outline.sparse.log_id)?,
-                    },
+                    }
                 }
                 progress.done_bytes += object.bytes;
                 (self.progress)(*progress);

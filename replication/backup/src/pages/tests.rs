@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cairnlog_engine::streams::server::StreamHistory;
 use cairnlog_engine::{Config, Log, Lsn};
 use parking_lot::Mutex;
 
@@ -17,7 +18,10 @@ use crate::manifest::{
     Checkpoint, Head, MANIFEST, MANIFEST_COPY, Manifest, Object, PAGES, PageId, Span, digest,
 };
 use crate::store::{MemoryStore, Replaced, Store, StoreError, Version};
-use crate::{BackupError, Copier, DirectorySource, Source, read_manifest, read_outline, verify};
+use crate::{
+    BackupError, Copier, DirectorySource, LogBackup, Source, Target, read_manifest, read_outline,
+    verify,
+};
 
 const START_MS: u64 = 1_800_000_000_000;
 
@@ -478,4 +482,34 @@ fn the_stretches_of_a_listing_have_each_name_once() {
     names.sort();
     visited.sort();
     assert!(visited == names);
+}
+
+/// The backup of a server that has lost all its objects, and the bytes of its manifest and pages.
+fn store_without_objects() -> (MeteredStore, usize) {
+    let store = MeteredStore::default();
+    save(&store, &mut Head::new(Manifest { cell: None, ..manifest_of(30_000) }), START_MS);
+    store.take_traffic();
+    read_outline(&store).unwrap();
+    let manifest_bytes = store.take_traffic().read_bytes;
+    (store, manifest_bytes)
+}
+
+#[test]
+fn a_walk_does_not_read_all_pages_again_for_each_damaged_object() {
+    let (store, manifest_bytes) = store_without_objects();
+    let backup = LogBackup::all(&store, false).unwrap().remove(0);
+    store.take_traffic();
+    let after_12_objects = Target::Lsn(Lsn::new(120_000));
+    let history = StreamHistory::new(|_: &str| false);
+    let replayed = backup.replay(history, after_12_objects, &mut |_| ()).unwrap();
+    assert_eq!(replayed.damaged.len(), 12);
+    let read_bytes = store.take_traffic().read_bytes;
+    assert!(read_bytes < 4 * manifest_bytes, "{read_bytes} of {manifest_bytes}");
+}
+
+#[test]
+fn the_search_for_absent_logs_replays_no_log_whose_checkpoints_are_damaged() {
+    let (store, manifest_bytes) = store_without_objects();
+    assert_eq!(LogBackup::absent_logs(&store).unwrap(), [0_u32; 0]);
+    assert!(store.take_traffic().read_bytes < 2 * manifest_bytes);
 }
