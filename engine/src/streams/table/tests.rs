@@ -152,7 +152,8 @@ fn a_loss_is_noted_in_the_stored_tokens() {
     let with_notes = || {
         let mut table = StreamTable::new(Lsn::FIRST);
         for name in names {
-            let (lsn, stream) = (table.end_lsn(), name.to_owned());
+            let lsn = table.end_lsn();
+            let stream = name.to_owned();
             let settings = StreamSettings::default();
             let create =
                 Operation::Create { stream: stream.clone(), time_ms: 1, settings, branch: None };

@@ -88,7 +88,8 @@ impl NodeStreams {
         let list = async {
             if table.is_unavailable() {
                 // The replica may come from a leader that has yet to suspend the tokens.
-                let (log, consumers) = (self.first_log(), ConsumerFilter::None);
+                let log = self.first_log();
+                let consumers = ConsumerFilter::None;
                 log.list_page(Lsn::MAX, STORED_TOKENS_PREFIX, None, 1, &consumers).await?;
             }
             self.stored_tokens().await
